@@ -7,6 +7,7 @@
 //! poll is spawned there.
 
 use std::io;
+use std::mem::DropGuard;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -16,7 +17,6 @@ use tokio::runtime::{Builder, Handle};
 use tokio_util::sync::CancellationToken;
 
 use crate::sync::Mutex;
-use crate::util::on_drop::OnDrop;
 
 /// Where a node runs its I/O: its socket, connections and gossip.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
@@ -82,11 +82,11 @@ impl IoThread {
         stop: impl FnOnce() + Send + 'static,
     ) {
         // A runtime drops all its tasks on shutdown.
-        let stop_guard = OnDrop::new(stop);
+        let stop_guard = DropGuard::new(stop, |stop| stop());
         self.caller_runtime.spawn(
             async move {
                 stopped.cancelled().await;
-                stop_guard.disarm();
+                drop(DropGuard::dismiss(stop_guard));
             }
             .boxed(),
         );

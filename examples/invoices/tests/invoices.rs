@@ -1,5 +1,6 @@
 #![cfg(target_os = "linux")]
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
@@ -40,7 +41,7 @@ fn stalled_holder_cannot_write_after_the_next_holder_has_read() {
 
     let late = old.next_draft().unwrap().unwrap();
     let draft = new.next_draft().unwrap().unwrap();
-    assert!(matches!(old.write(&late), Err(BooksError::StaleToken)));
+    assert_matches!(old.write(&late), Err(BooksError::StaleToken));
     new.write(&draft).unwrap();
     assert_eq!(invoices(&db), [(300, "new".into(), 2)]);
 }

@@ -1,5 +1,6 @@
 #![cfg(target_os = "linux")]
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::time::Duration;
@@ -28,7 +29,7 @@ async fn order_is_placed_once_when_retried_after_a_lost_reply() {
 
     cluster.cut(&server, &web);
     let lost = place(&orders, &tea("a", 3)).await;
-    assert!(matches!(lost, Outcome::Unknown(_)), "{lost:?}");
+    assert_matches!(lost, Outcome::Unknown(_));
     assert_eq!(store.stock("tea".into()).await, Ok(7), "the call should have run");
 
     cluster.repair();
@@ -42,7 +43,7 @@ async fn caller_knows_that_nothing_ran_when_there_is_no_server() {
     let mut cluster = Cluster::new(1);
     let web = cluster.node("web").start().await;
     let outcome = place(&OrdersClient::new(&web), &tea("a", 3)).await;
-    assert!(matches!(outcome, Outcome::NotRun(_)), "{outcome:?}");
+    assert_matches!(outcome, Outcome::NotRun(_));
 }
 
 #[tokio::test]

@@ -192,6 +192,7 @@ fn system(name: &str, what: &'static str, error: io::Error) -> ProcessError {
 
 #[cfg(all(test, unix))]
 mod tests {
+    use std::assert_matches;
     use std::os::unix::process::ExitStatusExt;
 
     use super::*;
@@ -236,13 +237,13 @@ mod tests {
     async fn ready_line_without_an_address_is_rejected() {
         for line in ["ready", "ready here", "hello", &"x".repeat(10_000)] {
             let Err(error) = start(&format!("echo {line}; cat >/dev/null")).await else { panic!() };
-            assert!(matches!(error, ProcessError::UnexpectedOutput { .. }), "{error}");
+            assert_matches!(error, ProcessError::UnexpectedOutput { .. }, "{error}");
         }
     }
 
     #[tokio::test(start_paused = true)]
     async fn unresponsive_server_times_out() {
         let Err(error) = start("exec cat").await else { panic!() };
-        assert!(matches!(error, ProcessError::TimedOut { .. }), "{error}");
+        assert_matches!(error, ProcessError::TimedOut { .. }, "{error}");
     }
 }

@@ -81,6 +81,8 @@ impl TimeZones for Store {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     const TWO: &str = "DE\t+5230+01322\tEurope/Berlin\nFR\t+4852+00220\tEurope/Paris\n";
@@ -110,7 +112,7 @@ mod tests {
         assert_eq!(store.zones_of("DE".into()).await[0].comment.as_deref(), Some("here"));
         assert_eq!(before.zone("Europe/Berlin").unwrap().comment, None);
         let refused = store.correct("Europe/Bonn".into(), "here".into()).await;
-        assert!(matches!(refused, Err(ZoneError::Correction(_))), "{refused:?}");
+        assert_matches!(refused, Err(ZoneError::Correction(_)));
         assert_eq!(store.read().revision, 2);
     }
 

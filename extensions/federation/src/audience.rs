@@ -23,7 +23,7 @@ impl Audience {
     }
 
     pub(crate) fn invalid_pattern(&self) -> Option<&String> {
-        let is_valid = |p: &str| p == "*" || is_cluster_name(p.strip_suffix('*').unwrap_or(p));
+        let is_valid = |p: &str| p == "*" || is_cluster_name(p.trim_suffix('*'));
         self.0.iter().find(|pattern| !is_valid(pattern))
     }
 

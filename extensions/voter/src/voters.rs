@@ -419,6 +419,8 @@ pub(crate) fn check_names(mut names: Vec<String>) -> Result<Vec<String>, VoterEr
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use nebula::testing;
     use openraft::async_runtime::WatchReceiver as _;
 
@@ -469,10 +471,7 @@ mod tests {
                 }
                 voters.iter().for_each(|voter| voter.engine.stopped.cancel());
                 let rejection = change.await.unwrap().unwrap_err();
-                assert!(
-                    matches!(rejection, VoterError::Unconfirmed(_)),
-                    "step {step}: {rejection}"
-                );
+                assert_matches!(rejection, VoterError::Unconfirmed(_), "step {step}: {rejection}");
             });
         }
     }

@@ -259,6 +259,7 @@ pub fn config_dir(var: impl Fn(&str) -> Option<OsString>) -> Option<PathBuf> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::fs;
 
     use super::*;
@@ -270,10 +271,10 @@ mod tests {
         assert!(
             Cookie::new([1; 15]).unwrap().is_short() && !Cookie::new([1; 16]).unwrap().is_short()
         );
-        assert!(matches!(Cookie::new(""), Err(CookieError::Empty)));
-        assert!(matches!(Cookie::new("\n\n"), Err(CookieError::Empty)));
+        assert_matches!(Cookie::new(""), Err(CookieError::Empty));
+        assert_matches!(Cookie::new("\n\n"), Err(CookieError::Empty));
         assert!(Cookie::new(vec![1; 4096]).is_ok());
-        assert!(matches!(Cookie::new(vec![1; 4097]), Err(CookieError::TooLong { len: 4097 })));
+        assert_matches!(Cookie::new(vec![1; 4097]), Err(CookieError::TooLong { len: 4097 }));
     }
 
     #[test]
@@ -309,19 +310,19 @@ mod tests {
         let resolve = |realm, env: Option<&str>| {
             Cookie::resolve(None, realm, env.map(str::to_owned), Some(temp.path())).unwrap_err()
         };
-        assert!(matches!(resolve("r", Some("")), CookieError::Empty));
-        assert!(matches!(resolve("../r", None), CookieError::Realm(_)));
+        assert_matches!(resolve("r", Some("")), CookieError::Empty);
+        assert_matches!(resolve("../r", None), CookieError::Realm(_));
 
         let path = temp.path().join("r.cookie");
         PrivateFile::new(&path).replace(b"\n").unwrap();
-        assert!(matches!(resolve("r", None), CookieError::EmptyFile { .. }));
+        assert_matches!(resolve("r", None), CookieError::EmptyFile { .. });
         PrivateFile::new(&path).replace(&[b'x'; 4097]).unwrap();
-        assert!(matches!(resolve("r", None), CookieError::TooLong { len: 4097 }));
+        assert_matches!(resolve("r", None), CookieError::TooLong { len: 4097 });
         PrivateFile::new(&path).replace(&[b'x'; 9000]).unwrap();
-        assert!(matches!(resolve("r", None), CookieError::File(FileError::TooLarge { .. })));
+        assert_matches!(resolve("r", None), CookieError::File(FileError::TooLarge { .. }));
 
         let nowhere = Cookie::resolve(None, "r", None, None).unwrap_err();
-        assert!(matches!(nowhere, CookieError::NoDirectory));
+        assert_matches!(nowhere, CookieError::NoDirectory);
     }
 
     #[cfg(unix)]

@@ -265,6 +265,8 @@ pub(crate) fn failed(action: &'static str, path: &Path, source: io::Error) -> Fi
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[cfg(unix)]
@@ -305,7 +307,7 @@ mod tests {
         let file = PrivateFile::new(&path);
         assert!(file.read(3).unwrap().is_none());
         file.replace(b"1234").unwrap();
-        assert!(matches!(file.read(3), Err(FileError::TooLarge { limit: 3, .. })));
+        assert_matches!(file.read(3), Err(FileError::TooLarge { limit: 3, .. }));
         assert_eq!(**file.read(4).unwrap().as_ref().unwrap(), *b"1234");
     }
 
@@ -324,7 +326,7 @@ mod tests {
         for exposed in [0o644, 0o604, 0o666] {
             fs::set_permissions(&path, fs::Permissions::from_mode(exposed)).unwrap();
             let error = PrivateFile::new(&path).read(9).unwrap_err();
-            assert!(matches!(error, FileError::Exposed { mode, .. } if mode == exposed));
+            assert_matches!(error, FileError::Exposed { mode, .. } if mode == exposed);
             assert!(error.to_string().contains("chmod 600"), "{error}");
             assert!(error.to_string().contains("defaultMode: 0440"), "{error}");
         }

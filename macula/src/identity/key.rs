@@ -220,7 +220,7 @@ pub(crate) fn parse_generation(content: &[u8]) -> Option<u64> {
 
 pub(crate) fn parse_seed(content: &[u8]) -> Option<Zeroizing<[u8; 32]>> {
     // Editors may add a byte order mark and white space.
-    let digits = content.strip_prefix(b"\xef\xbb\xbf").unwrap_or(content).trim_ascii();
+    let digits = content.trim_prefix(b"\xef\xbb\xbf").trim_ascii();
     let mut seed = Zeroizing::new([0; 32]);
     parse_hex(digits, &mut seed).map(|()| seed)
 }
@@ -261,6 +261,7 @@ pub(crate) async fn lock_key_file(path: &Path) -> Result<Option<File>, KeyError>
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::fs;
 
     use super::*;
@@ -329,7 +330,7 @@ mod tests {
         {
             PrivateFile::new(&path).replace(text.as_bytes()).unwrap();
             let error = SecretKey::load_or_create(&path).unwrap_err();
-            assert!(matches!(error, KeyError::MalformedKey { .. }), "{text:?}: {error}");
+            assert_matches!(error, KeyError::MalformedKey { .. }, "{text:?}: {error}");
             assert_eq!(fs::read_to_string(&path).unwrap(), text);
         }
         PrivateFile::new(&path).replace("A5".repeat(32).as_bytes()).unwrap();
@@ -371,7 +372,7 @@ mod tests {
                 .replace(text.as_bytes())
                 .unwrap();
             let error = next_generation(&path, 1).unwrap_err();
-            assert!(matches!(error, KeyError::MalformedGeneration { .. }), "{text:?}: {error}");
+            assert_matches!(error, KeyError::MalformedGeneration { .. }, "{text:?}: {error}");
         }
     }
 

@@ -105,6 +105,7 @@ fn parse_lines(text: &str, at: &str) -> Result<Vec<Seed>, SeedError> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::fs;
 
     use super::*;
@@ -185,6 +186,6 @@ mod tests {
         fs::write(&two, "f:1").unwrap();
         let (lists, errors) = lists.reread();
         assert_eq!(texts(&lists), ["c:1", "d:1", "e:1"]);
-        assert!(matches!(errors[..], [SeedError::TooMany(1027)]), "{errors:?}");
+        assert_matches!(errors[..], [SeedError::TooMany(1027)], "{errors:?}");
     }
 }

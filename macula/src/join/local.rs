@@ -346,6 +346,7 @@ fn check_private(_: &Path, _: u32) -> Result<(), LocalError> {
 #[cfg(test)]
 #[cfg(unix)]
 mod tests {
+    use std::assert_matches;
     use std::os::unix::fs::{PermissionsExt, symlink};
 
     use super::*;
@@ -481,12 +482,9 @@ mod tests {
         let uid = user_id().unwrap();
         assert!(check_private(&path, uid).is_ok());
         let another = check_private(&path, uid + 1);
-        assert!(matches!(
-            another,
-            Err(LocalError::Unsafe { reason: "belongs to another user", .. })
-        ));
+        assert_matches!(another, Err(LocalError::Unsafe { reason: "belongs to another user", .. }));
         let outside = RealmDir::open(&configured(temp.path()), "../r");
-        assert!(matches!(outside, Err(LocalError::Realm(_))));
+        assert_matches!(outside, Err(LocalError::Realm(_)));
     }
 
     #[test]

@@ -210,7 +210,7 @@ fn parse_bare_ip(host: &str) -> Option<SocketAddr> {
 /// Parses a host name. A string that ends in a numeric label, such as `10.1`, is rejected, although
 /// resolvers accept it as an address.
 pub(crate) fn parse_host_name(host: &str) -> Option<String> {
-    let labels = host.strip_suffix('.').unwrap_or(host);
+    let labels = host.trim_suffix('.');
     let last = labels.rsplit('.').next()?;
     let has_valid_labels = labels.len() <= MAX_NAME_BYTES && labels.split('.').all(is_label);
     (has_valid_labels && !last.bytes().all(|byte| byte.is_ascii_digit())).then(|| host.into())

@@ -15,6 +15,7 @@
 //! *tunnel* carries QUIC packets where UDP is blocked.
 
 use std::fs::File;
+use std::mem::DropGuard;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
@@ -61,7 +62,6 @@ use crate::transport::relay::node_addr::NodeIdPrefix;
 use crate::transport::socket::handshake::SocketConfig;
 use crate::transport::tunnel::TunnelListener;
 use crate::util::log_throttle::PeerLogThrottle;
-use crate::util::on_drop::OnDrop;
 
 // Each crate that awaits an `async fn` compiles its body again. A boxed future is compiled once.
 pub(super) fn start(
@@ -286,7 +286,7 @@ pub(super) fn start(
         }
 
         // Abort the node if this future is dropped.
-        let abort = OnDrop::new(|| inner.shutdown.abort());
+        let abort = DropGuard::new((), |()| inner.shutdown.abort());
 
         // Look for the cluster: a leaf for a hub, and any other node for its seeds and local nodes.
         let local_peers = uses_local_discovery.then(|| {
@@ -314,7 +314,7 @@ pub(super) fn start(
 
         wait_until_joined(&inner.core, builder.join_timeout).await;
         inner.dialler.announce_replacement().await;
-        abort.disarm();
+        DropGuard::dismiss(abort);
         Ok(inner)
     })
 }

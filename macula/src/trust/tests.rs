@@ -4,6 +4,7 @@ mod conformance;
 mod policy;
 mod revocations;
 
+use std::assert_matches;
 use std::fs;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
@@ -115,7 +116,7 @@ fn clock_in_1970_accepts_and_clock_in_2100_rejects() {
 #[test]
 fn credential_may_have_exactly_6_kib() {
     let verify = |length| samples::verifier().verify(&vec![0; length], NODE, 0);
-    assert!(matches!(verify(6144), Err(CertificateError::Invalid(_))));
+    assert_matches!(verify(6144), Err(CertificateError::Invalid(_)));
     assert_eq!(verify(6145), Err(CertificateError::TooLarge));
 }
 
@@ -142,9 +143,9 @@ fn member_needs_a_certified_role_name_and_tags() {
     let ca = TestCa::new();
     let check = |id| issued(&ca, id).certificate.check_member("db", &["eu".to_owned()].into());
     assert_eq!(check("shop/member/db/eu"), Ok(()));
-    assert!(matches!(check("shop/leaf/db/eu"), Err(CertificateError::Role { .. })));
-    assert!(matches!(check("shop/member/web/eu"), Err(CertificateError::Name { .. })));
-    assert!(matches!(check("shop/member/db/us"), Err(CertificateError::Tags { .. })));
+    assert_matches!(check("shop/leaf/db/eu"), Err(CertificateError::Role { .. }));
+    assert_matches!(check("shop/member/web/eu"), Err(CertificateError::Name { .. }));
+    assert_matches!(check("shop/member/db/us"), Err(CertificateError::Tags { .. }));
 }
 
 #[test]
@@ -222,7 +223,7 @@ fn only_an_admin_revokes_and_only_what_was_issued_until_then() {
     let ca = TestCa::new();
     for role in ["member", "leaf"] {
         let error = Entry::sign(&issued(&ca, &format!("shop/{role}/x")), "db", now()).unwrap_err();
-        assert!(matches!(error, RevokeError::Signer(CertificateError::Role { .. })), "{error}");
+        assert_matches!(error, RevokeError::Signer(CertificateError::Role { .. }), "{error}");
     }
     let (admin, holder) = (issued(&ca, "shop/admin/ops"), issued(&ca, "shop/member/db"));
     assert!(Entry::sign(&admin, "db", YEAR_2100).is_err(), "beyond the admin's own validity");
@@ -288,7 +289,7 @@ fn count_cookies(dir: &Path, is_hidden: bool, env: &[(&str, &str)]) -> Result<us
 fn only_a_member_without_certificates_creates_a_cookie() {
     let dir = tempfile::tempdir().unwrap();
     let missing = count_cookies(dir.path(), true, &[]).unwrap_err();
-    assert!(matches!(missing, StartError::Cookie(CookieError::Missing { .. })), "{missing}");
+    assert_matches!(missing, StartError::Cookie(CookieError::Missing { .. }), "{missing}");
     assert_eq!(count_cookies(dir.path(), false, &[("MACULA_CERTS", "certs")]).unwrap(), 0);
     assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
     assert_eq!(count_cookies(dir.path(), false, &[]).unwrap(), 1);

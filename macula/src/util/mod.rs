@@ -1,6 +1,5 @@
 //! Utilities for all parts of the mesh.
 
 pub(crate) mod log_throttle;
-pub(crate) mod on_drop;
 pub(crate) mod race;
 pub(crate) mod wake_filter;

@@ -1,6 +1,7 @@
 //! Hostile peers that a node is tricked into dialling: they cannot authenticate, and learn almost
 //! nothing.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -153,7 +154,7 @@ async fn peer_with_the_key_of_this_node_is_rejected() {
     // finished the handshake.
     match RawPeer::connect_to(&victim, (first.addr(), first.id()), 62, key, true).await {
         Ok(rude) => assert_eq!(rude.closed().await, 1),
-        Err(error) => assert!(matches!(error, quinn::ConnectionError::ApplicationClosed(_))),
+        Err(error) => assert_matches!(error, quinn::ConnectionError::ApplicationClosed(_)),
     }
     assert!(first.refusals().iter().any(|refusal| refusal.reason.contains("same identity key")));
     assert_eq!(

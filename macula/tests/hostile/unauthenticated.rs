@@ -1,5 +1,6 @@
 //! Peers that have not authenticated.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use macula::identity::{Cookie, SecretKey};
@@ -17,7 +18,7 @@ async fn client_without_a_key_gets_no_stream() {
     let key = SecretKey::generate();
     if let Ok(rude) = RawPeer::try_connect(&victim, 9, key, false).await {
         let end = timeout(PATIENCE, rude.connection.closed()).await.unwrap();
-        assert!(matches!(end, quinn::ConnectionError::ConnectionClosed(_)), "{end:?}");
+        assert_matches!(end, quinn::ConnectionError::ConnectionClosed(_));
         assert!(rude.connection.open_bi().await.is_err());
     }
     let reason = victim.refusal(crate::fixture::address(9)).await;

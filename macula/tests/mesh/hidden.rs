@@ -1,5 +1,6 @@
 //! Hidden nodes, which observe the cluster without being listed in it.
 
+use std::assert_matches;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -49,7 +50,7 @@ async fn hidden_node_sees_and_calls_all_members_and_none_learns_of_it() {
         assert_eq!(hidden.fact(&member.id()).unwrap().0, "busy");
         assert_eq!(member.view().nodes().len(), 2);
         assert_eq!(member.record(&hidden.id()), None);
-        assert!(matches!(events.try_recv(), Err(TryRecvError::Empty)));
+        assert_matches!(events.try_recv(), Err(TryRecvError::Empty));
     }
 
     // A call is cancelled when the calling node stops.
@@ -196,7 +197,7 @@ async fn hidden_node_finds_its_machine_without_a_seed_and_serves_nothing() {
     let site = Site::new();
     let (refused, _) = site.server("tool");
     let refused = refused.hidden(true).start().await.unwrap_err();
-    assert!(matches!(refused, StartError::Serve(ServeError::Hidden)), "{refused}");
+    assert_matches!(refused, StartError::Serve(ServeError::Hidden), "{refused}");
 
     let server = site.server("server").0.start().await.unwrap();
     let hidden = site.builder("tool").hidden(true).start().await.unwrap();
@@ -224,5 +225,5 @@ async fn hidden_node_calls_a_member_behind_a_nat() {
     until(&hidden, PATIENCE, "both are known", |mesh| sees(mesh, 2)).await;
     let reply = hidden.call_to(server.id(), request(ECHO, "hello")).await;
     assert_eq!(reply.result.unwrap(), "hello");
-    assert!(matches!(hidden.path(&server.id()), Some(PeerPath::Relayed(Some(_)))));
+    assert_matches!(hidden.path(&server.id()), Some(PeerPath::Relayed(Some(_))));
 }

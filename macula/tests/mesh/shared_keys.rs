@@ -1,5 +1,6 @@
 //! Nodes with the same private key, as with a cloned disk or replicas that share one secret.
 
+use std::assert_matches;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -107,7 +108,7 @@ async fn start_fails_when_a_running_node_has_the_identity_file() {
     let builder = |name| site.builder(name).identity_file(site.dir().join("node.key"));
     let first = builder("first").start().await.unwrap();
     let error = builder("second").start().await.unwrap_err();
-    assert!(matches!(error, StartError::Key(KeyError::InUse { .. })), "{error}");
+    assert_matches!(error, StartError::Key(KeyError::InUse { .. }), "{error}");
     // Startup waits for a stopping node to release the key file.
     let (again, ()) = tokio::join!(builder("first").start(), first.shutdown(Duration::ZERO));
     assert_eq!(again.unwrap().id(), first.id());

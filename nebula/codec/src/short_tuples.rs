@@ -60,6 +60,8 @@ fn without_last_field(sample: &[u8], tuple: &[u8]) -> Option<Vec<u8>> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use serde::{Deserialize, Serialize};
 
     use crate::shape::{ShapeError, shape_of};
@@ -82,6 +84,6 @@ mod tests {
     fn tuple_that_omits_an_unusual_default_needs_names() {
         shape_of::<Defaulting>().unwrap();
         let shape = shape_of::<(Defaulting, Vec<Omitting>)>();
-        assert!(matches!(shape, Err(ShapeError::Asymmetric(_))), "{shape:?}");
+        assert_matches!(shape, Err(ShapeError::Asymmetric(_)));
     }
 }

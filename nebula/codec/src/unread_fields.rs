@@ -88,6 +88,8 @@ impl UnknownFields {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use serde::{Deserialize, Serialize};
 
     use crate::shape::{ShapeError, shape_of};
@@ -121,7 +123,7 @@ mod tests {
     fn crossed_fields_and_variants_need_names() {
         for shape in [shape_of::<Account>(), shape_of::<Vec<Option<Account>>>(), shape_of::<Role>()]
         {
-            assert!(matches!(shape, Err(ShapeError::Asymmetric(_))), "{shape:?}");
+            assert_matches!(shape, Err(ShapeError::Asymmetric(_)));
         }
     }
 
@@ -132,7 +134,7 @@ mod tests {
             name: String,
             avatar_url: Option<String>,
         }
-        assert!(matches!(shape_of::<(Profile, Account)>(), Err(ShapeError::Asymmetric(_))));
+        assert_matches!(shape_of::<(Profile, Account)>(), Err(ShapeError::Asymmetric(_)));
     }
 
     #[test]
@@ -146,7 +148,7 @@ mod tests {
             written: Option<u8>,
         }
         let shape = shape_of::<std::collections::BTreeMap<Closed, u8>>();
-        assert!(matches!(shape, Err(ShapeError::Asymmetric(_))));
+        assert_matches!(shape, Err(ShapeError::Asymmetric(_)));
     }
 
     #[test]
@@ -159,7 +161,7 @@ mod tests {
             written: T,
         }
         let shape = shape_of::<(Crossed<u8>, Crossed<String>)>();
-        assert!(matches!(shape, Err(ShapeError::Asymmetric(_))));
+        assert_matches!(shape, Err(ShapeError::Asymmetric(_)));
     }
 
     #[test]

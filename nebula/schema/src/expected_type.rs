@@ -89,8 +89,7 @@ impl ExpectedType {
                 let identity = text.to_owned();
                 return Self { kind: Kind::Object(None), name, identity, is_unique: false };
             }
-            _ => numeric_kind(text.strip_prefix("a nonzero ").unwrap_or(text))
-                .unwrap_or(Kind::Unknown),
+            _ => numeric_kind(text.trim_prefix("a nonzero ")).unwrap_or(Kind::Unknown),
         };
         Self::plain(kind)
     }

@@ -1,5 +1,6 @@
 //! Calls to one node by its name.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use nebula::prelude::*;
@@ -27,7 +28,7 @@ async fn name_addresses_one_node_on_calls_and_clients() {
     let any = PeerClient::new(&one);
     assert_eq!(any.number().to("two").await, Ok(2));
     assert_eq!(any.number().to(String::from("one")).await, Ok(1));
-    assert!(matches!(any.number().to("three").await, Err(CallError::NoProvider(_))));
+    assert_matches!(any.number().to("three").await, Err(CallError::NoProvider(_)));
 
     for peer in [any.with(|it| it.to("two")), any.with(|it| it.on(sel!(@one)).to(two.id()))] {
         assert_eq!(peer.number().await, Ok(2));

@@ -1,5 +1,6 @@
 //! Each provider has its own window of casts, and the wait for a slot is bounded.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::SeqCst};
 use std::time::Duration;
@@ -437,12 +438,12 @@ fn timeout_and_no_wait_bound_the_wait_for_any_window() {
 
                 let (result, waited) = timed(cast(window, Options::no_wait)).await;
                 let error = result.unwrap_err();
-                assert!(matches!(error, CallError::Overloaded { .. }), "{window}: {error}");
+                assert_matches!(error, CallError::Overloaded { .. }, "{window}: {error}");
                 assert_eq!((error.executed(), waited), (Executed::No, Duration::ZERO));
 
                 let (result, waited) = timed(cast(window, |it| it.timeout(ms(250)))).await;
                 let error = result.unwrap_err();
-                assert!(matches!(error, CallError::Deadline(_)), "{window}: {error}");
+                assert_matches!(error, CallError::Deadline(_), "{window}: {error}");
                 assert_eq!((error.executed(), waited), (Executed::No, ms(250)));
             }
         }

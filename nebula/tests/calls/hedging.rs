@@ -1,5 +1,6 @@
 //! Hedged calls: a second attempt on another node avoids waiting for a slow node.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::time::Duration;
@@ -104,7 +105,7 @@ async fn hedge_delay_grows_when_calls_end_at_their_deadlines() {
     // All calls are slower than the estimate, which starts at 50 ms and grows by 1/40 each time.
     for _ in 0..100 {
         let late = oracle.ask().to(hangs.id()).timeout(Duration::from_secs(1)).await;
-        assert!(matches!(late, Err(CallError::Deadline(_))));
+        assert_matches!(late, Err(CallError::Deadline(_)));
     }
     tokio::time::sleep(Duration::from_secs(60)).await;
     let asked = slow.asked.load(SeqCst);

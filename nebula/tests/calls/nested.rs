@@ -1,5 +1,6 @@
 //! Handlers that call other services, and the headers that their calls and replies depend on.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
 use std::time::Duration;
@@ -155,7 +156,7 @@ async fn nested_call_is_cancelled_while_it_waits_for_an_earlier_call_to_its_acto
     let began = Instant::now();
     timeout(ms(100), OfficeClient::new(&front).file()).await.unwrap_err();
     let error = results.recv().await.unwrap().unwrap_err();
-    assert!(matches!(error, CallError::Cancelled(_)), "{error}");
+    assert_matches!(error, CallError::Cancelled(_), "{error}");
     assert_eq!(error.executed(), Executed::No);
     assert!(began.elapsed() < ms(1000), "{:?}", began.elapsed());
 }

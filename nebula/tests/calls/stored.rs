@@ -1,5 +1,7 @@
 //! The routing options of stored calls.
 
+use std::assert_matches;
+
 use nebula::call::StoredCall;
 use nebula::codec::{self, Format};
 use nebula::prelude::*;
@@ -43,7 +45,7 @@ fn stored_call_chooses_the_same_node_as_the_call() {
             assert_eq!(decoded, stored);
             let Err(CallError::App(expected)) = client.print().await else { panic!("no reply") };
             let error = decoded.make(&nodes[0], decoded.timeout()).await.unwrap_err();
-            assert!(matches!(&error, CallError::App(name) if name.contains(&expected)), "{error}");
+            assert_matches!(&error, CallError::App(name) if name.contains(&expected), "{error}");
         }
     });
 }

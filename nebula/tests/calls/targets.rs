@@ -1,5 +1,6 @@
 //! Target selection on multi-node clusters.
 
+use std::assert_matches;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
@@ -162,7 +163,7 @@ async fn picked_node_is_never_replaced_by_another() {
         nodes.by_name("a")
     });
     let error = picked.await.unwrap_err();
-    assert!(matches!(error, CallError::NoProvider(_)), "{error:#}");
+    assert_matches!(error, CallError::NoProvider(_), "{error:#}");
     assert!(format!("{error:#}").contains("a: is not accepting calls"), "{error:#}");
     assert!(format!("{error:#}").contains("b: was not picked"), "{error:#}");
     assert_eq!(b.begun.load(SeqCst), 0, "{error:#}");
@@ -181,7 +182,7 @@ async fn cancelled_call_is_not_retried_on_another_node() {
     for hedge in [false, true] {
         let before = begun();
         let error = call_from_a_cancelled_handler(&web, hedge).await;
-        assert!(matches!(error, CallError::Cancelled(_)), "{error:#}");
+        assert_matches!(error, CallError::Cancelled(_), "{error:#}");
         assert_eq!(error.executed(), Executed::Unknown, "{error:#}");
         let asked = begun() - before;
         assert_eq!(asked, if hedge { 2 } else { 1 }, "{error:#}");
@@ -197,7 +198,7 @@ async fn cancelled_call_does_not_wait_for_the_join() {
     let lost = builder.start().await.unwrap();
     for hedge in [false, true] {
         let error = call_from_a_cancelled_handler(&lost, hedge).await;
-        assert!(matches!(error, CallError::Cancelled(_)), "{error:#}");
+        assert_matches!(error, CallError::Cancelled(_), "{error:#}");
         assert_eq!(error.attempts().len(), 0);
     }
 }
@@ -286,7 +287,7 @@ async fn majority_without_a_topology_is_rejected_before_the_join() {
     let work = WorkClient::new(&lost);
     let begun = Instant::now();
     let refused = work.name().quorum(majority()).await.unwrap_err();
-    assert!(matches!(refused, QuorumError::NoTarget(_)), "{refused}");
+    assert_matches!(refused, QuorumError::NoTarget(_), "{refused}");
     assert!(refused.to_string().contains("still joining the cluster"), "{refused}");
     assert_eq!(begun.elapsed().as_secs(), 2);
     assert_eq!(worker.begun.load(SeqCst), 0);
@@ -295,7 +296,7 @@ async fn majority_without_a_topology_is_rejected_before_the_join() {
     assert!(work.name().quorum(available_majority()).await.is_ok());
     let begun = Instant::now();
     let refused = work.name().timeout(Duration::ZERO).all().await.unwrap();
-    assert!(matches!(refused.get("lost").unwrap().result, Err(CallError::Deadline(_))));
+    assert_matches!(refused.get("lost").unwrap().result, Err(CallError::Deadline(_)));
     assert_eq!(begun.elapsed(), Duration::ZERO);
 }
 
@@ -397,7 +398,7 @@ async fn local_call_passes_arguments_without_encoding_them() {
     // If other nodes are targets too, the value is encoded for them only.
     let all = work.take(awkward()).all().await.unwrap();
     assert_eq!(all.get("a").unwrap().result, Ok(UNWRITABLE));
-    assert!(matches!(all.get("b").unwrap().result, Err(CallError::Protocol(_))));
+    assert_matches!(all.get("b").unwrap().result, Err(CallError::Protocol(_)));
 }
 
 #[tokio::test(start_paused = true)]
@@ -418,11 +419,11 @@ async fn call_rejected_by_the_local_node_is_retried_only_among_its_targets() {
         [work.alone(false).to(a.id()).await, work.alone(false).on(nebula::nodes::node("a")).await]
     {
         let error = refused.unwrap_err();
-        assert!(matches!(error, CallError::Overloaded { .. }), "{error}");
-        assert!(matches!(
+        assert_matches!(error, CallError::Overloaded { .. }, "{error}");
+        assert_matches!(
             error.attempts(),
             [Attempt { outcome: Outcome::Overloaded, path: Path::Local, .. }]
-        ));
+        );
     }
     // Successful failover does not drain the retry budget.
     for _ in 0..2000 {
@@ -447,7 +448,7 @@ async fn serialization_errors_tell_which_side_failed() {
     ];
     for (kind, sentence) in table {
         let error = work.take(Awkward(kind)).await.unwrap_err();
-        assert!(matches!(&error, CallError::Protocol(_)), "{error}");
+        assert_matches!(&error, CallError::Protocol(_), "{error}");
         assert!(error.to_string().starts_with(&format!("`Work.take`: {sentence}")), "{error}");
         assert_eq!((error.attempts().len(), error.executed()), (1, Executed::No));
         assert!(error.to_string().contains("far too awkward") || kind % 2 == 1, "{error}");
@@ -460,7 +461,7 @@ async fn serialization_errors_tell_which_side_failed() {
     ];
     for (kind, sentence) in table {
         let error = work.give(kind).await.unwrap_err();
-        assert!(matches!(&error, CallError::Protocol(_)), "{error}");
+        assert_matches!(&error, CallError::Protocol(_), "{error}");
         assert!(error.to_string().starts_with(&format!("`Work.give`: {sentence}")), "{error}");
         assert_eq!((error.attempts().len(), error.executed()), (1, Executed::Yes));
     }
@@ -481,7 +482,7 @@ async fn call_with_too_large_arguments_is_tried_once() {
         work.bulk(vec![0; 1 << 17]).await.unwrap_err(),
         work.bulk(vec![0; 1 << 17]).hedge().await.unwrap_err(),
     ] {
-        assert!(matches!(error, CallError::TooLarge { .. }), "{error}");
+        assert_matches!(error, CallError::TooLarge { .. }, "{error}");
         assert_eq!(error.attempts().len(), 1, "{error:#}");
     }
 }
@@ -492,6 +493,6 @@ async fn local_call_that_reaches_its_deadline_reports_that_it_may_have_run() {
     let short = Duration::from_millis(50);
     let all = work.never().timeout(short).all().await.unwrap();
     let error = all.get("local").unwrap().result.as_ref().unwrap_err();
-    assert!(matches!(error, CallError::Deadline(_)));
+    assert_matches!(error, CallError::Deadline(_));
     assert_ne!(error.executed(), Executed::No);
 }

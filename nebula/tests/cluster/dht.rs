@@ -1,5 +1,6 @@
 //! The distributed hash table, on in-memory clusters.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -169,7 +170,7 @@ fn record_is_renewed_until_its_publisher_crashes_and_then_expires() {
         assert_eq!(replica.lookup("short").await.unwrap().len(), 1);
         sleep(SECOND).await;
         let error = replica.lookup("short").await.unwrap_err();
-        assert!(matches!(&error, DhtError::Unavailable(why) if why.starts_with("n2: ")), "{error}");
+        assert_matches!(&error, DhtError::Unavailable(why) if why.starts_with("n2: "), "{error}");
         cluster.settle().await;
         assert!(names(&web, "short").await.is_empty());
     });
@@ -327,7 +328,7 @@ fn node_that_has_not_joined_does_not_report_absence() {
         let _db = cluster.node("db").start().await;
         cluster.everywhere().loss(1.0);
         let web = cluster.node("web").start().await;
-        assert!(matches!(web.dht().lookup("key").await, Err(DhtError::Unavailable(_))));
+        assert_matches!(web.dht().lookup("key").await, Err(DhtError::Unavailable(_)));
     });
 }
 

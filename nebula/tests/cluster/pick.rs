@@ -1,5 +1,6 @@
 //! The closure of `pick` sees only the nodes that the call could reach without it.
 
+use std::assert_matches;
 use std::sync::{Arc, Mutex};
 
 use nebula::Nodes;
@@ -86,7 +87,7 @@ fn failover_of_a_picked_call_stays_within_the_selector() {
         assert!(seen.len() > 2 && !seen.contains(&"us-1".to_owned()), "{seen:?}");
         cluster.settle().await;
         let error = records.host().pick(|nodes| nodes.iter().next()).await.unwrap_err();
-        assert!(matches!(error, CallError::NoProvider(_)), "{error}");
+        assert_matches!(error, CallError::NoProvider(_), "{error}");
         assert!(error.to_string().contains("&eu"), "{error}");
     });
 }

@@ -1,6 +1,7 @@
 //! Starts a build that omits some roles, on a node with matching roles and on a node with
 //! mismatched roles.
 
+use std::assert_matches;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
@@ -87,7 +88,7 @@ async fn boot_08_generic_node_serves_nothing_and_calls_others() {
         assert_eq!(shelf.of().await.unwrap(), "db");
     }
     let error = shelf.of().to(generic.id()).await.unwrap_err();
-    assert!(matches!(error, CallError::NoProvider(_)), "{error:#}");
+    assert_matches!(error, CallError::NoProvider(_), "{error:#}");
     // Other nodes also see no services on the mismatched node.
     while db.nodes().len() != 2 {
         sleep(Duration::from_millis(10)).await;

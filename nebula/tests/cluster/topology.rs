@@ -1,5 +1,6 @@
 //! The effects of a node's topology, and reloading it at run time.
 
+use std::assert_matches;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
@@ -291,7 +292,7 @@ async fn majority_is_rejected_until_all_nodes_have_the_same_topology() {
     assert!(ledger.write().quorum(available_majority()).await.is_ok());
     // A caller without a topology can count a majority only if the targets agree on a topology.
     let refused = LedgerClient::new(&r3).write().quorum(majority()).await.unwrap_err();
-    assert!(matches!(refused, QuorumError::TopologyMismatch { ours: None, .. }), "{refused}");
+    assert_matches!(refused, QuorumError::TopologyMismatch { ours: None, .. }, "{refused}");
     assert!(refused.to_string().contains(&format!("r1 has {new}, r2 has {old}")), "{refused}");
 
     r2.reload_topology(replicas(5)).unwrap();

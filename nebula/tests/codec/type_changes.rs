@@ -1,5 +1,7 @@
 //! Calls between nodes with different versions of a type.
 
+use std::assert_matches;
+
 use nebula::Executed;
 use nebula::prelude::*;
 use nebula::testing::{Cluster, TestNode};
@@ -163,7 +165,7 @@ fn seen<T, E: std::fmt::Debug>(reply: Result<(String, T), CallError<E>>, looked:
 /// Asserts that the call failed with the reason `why`, and that the handler did not run.
 fn refused<T: std::fmt::Debug>(reply: Result<T, CallError>, why: &str) {
     let error = reply.unwrap_err();
-    assert!(matches!(error, CallError::Incompatible { .. }), "{error}");
+    assert_matches!(error, CallError::Incompatible { .. }, "{error}");
     assert_eq!(error.executed(), Executed::No);
     assert!(error.to_string().contains(why), "{error}");
 }

@@ -1,5 +1,6 @@
 //! Queue groups.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -369,7 +370,7 @@ async fn only_the_named_group_can_acknowledge() {
     let _mail = other.subscribe::<Ordered>().group("mail").each(async |_| {}).await.unwrap();
     cluster.settle().await;
     let error = shop.publish(Ordered).acknowledged_by("billing").await.unwrap_err();
-    assert!(matches!(error, nebula::pubsub::PublishError::NoWorker { .. }), "{error}");
+    assert_matches!(error, nebula::pubsub::PublishError::NoWorker { .. }, "{error}");
 
     let _billing = other.subscribe::<Ordered>().group("billing").each(async |_| {}).await.unwrap();
     assert_eq!(shop.publish(Ordered).acknowledged_by("billing").await.unwrap().groups, 2);

@@ -1,5 +1,6 @@
 //! Event keys whose type differs between two programs, as in a rolling update.
 
+use std::assert_matches;
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::fmt::Debug;
 
@@ -329,7 +330,7 @@ async fn equal_keys_are_one_key_when_their_encodings_could_differ() {
     }
     let tags = |tags: [&str; 2]| tags.map(ToOwned::to_owned);
     let error = b.subscribe::<Tagged>().key(HashSet::from(tags(["x", "y"]))).await.unwrap_err();
-    assert!(matches!(error, SubscribeError::UnorderedKey { event: "Tagged", .. }), "{error}");
+    assert_matches!(error, SubscribeError::UnorderedKey { event: "Tagged", .. }, "{error}");
     assert!(error.to_string().contains("HashSet"), "{error}");
     // Subscriptions work without a key, or with a key of sorted collections.
     let mut tagged = b.subscribe::<Tagged>().await.unwrap();

@@ -1,5 +1,6 @@
 //! Subscriptions filtered by key.
 
+use std::assert_matches;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use nebula::event;
@@ -56,7 +57,7 @@ async fn pattern_selects_events_by_their_string_key() {
         assert_eq!(next(&mut here).await.unwrap().room, room);
     }
     let error = subscriber.subscribe::<Message>().matching("eu.a*").await.unwrap_err();
-    assert!(matches!(error, SubscribeError::Pattern(_)), "{error}");
+    assert_matches!(error, SubscribeError::Pattern(_), "{error}");
 }
 
 #[tokio::test(start_paused = true)]

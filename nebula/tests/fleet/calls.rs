@@ -1,5 +1,6 @@
 //! Unicast calls and streams, to leaves and from them.
 
+use std::assert_matches;
 use std::net::SocketAddr;
 
 use macula::{NatMapping, Reach};
@@ -37,7 +38,7 @@ async fn call_by_name_reaches_leaves_only_if_it_says_so() {
     let mut fleet = Fleet::new(1);
     fleet.start(1, 1).await;
     let call = || fleet.hubs[0].call_raw("Till", "name", serde_json::json!([]));
-    assert!(matches!(call().await, Err(CallError::NoProvider(_))));
+    assert_matches!(call().await, Err(CallError::NoProvider(_)));
     assert_eq!(call().leaves().await.unwrap(), "till-0");
     assert!(call().leaves().multicast().all().await.unwrap().is_complete());
 }

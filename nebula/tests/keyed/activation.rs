@@ -1,5 +1,7 @@
 //! An actor's activation and its running method do not depend on the caller.
 
+use std::assert_matches;
+
 use futures_util::future::join_all;
 use nebula::diagnostics::{IncidentCause, IncidentKind};
 use nebula::keyed::Key;
@@ -79,14 +81,14 @@ fn loader_error_is_retryable_and_reaches_the_caller() {
         cluster.settle().await;
         for caller in [&node, &shop] {
             let error = CounterClient::new(caller).key("ada").note().await.unwrap_err();
-            assert!(matches!(error, CallError::NoProvider { .. }), "{error:?}");
+            assert_matches!(error, CallError::NoProvider { .. });
             assert_eq!(error.executed(), Executed::No);
             assert!(error.to_string().contains("connection refused"), "{error}");
             assert_eq!(error.activation_failure(), Some("connection refused"));
         }
         let unknown = CounterClient::named(&shop, "Other").unwrap();
         let error = unknown.key("ada").note().no_wait().await.unwrap_err();
-        assert!(matches!(error, CallError::NoProvider { .. }), "{error:?}");
+        assert_matches!(error, CallError::NoProvider { .. });
         assert_eq!(error.activation_failure(), None);
         tokio::time::sleep_until(recovery).await;
         assert_eq!(CounterClient::new(&shop).key("ada").note().await, Ok(1));
@@ -109,7 +111,7 @@ fn loader_failure_is_recorded_with_its_cause() {
         {
             for caller in [&node, &shop] {
                 let error = CounterClient::new(caller).key(key).note().await.unwrap_err();
-                assert!(matches!(error, CallError::NoProvider(_)), "{error:?}");
+                assert_matches!(error, CallError::NoProvider(_));
                 assert_eq!(error.executed(), Executed::No);
             }
             let incidents = shop.cluster().report(node.id()).await.unwrap().incidents;

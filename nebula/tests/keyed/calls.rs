@@ -1,5 +1,7 @@
 //! Calls to actors: sequential execution, keys and errors.
 
+use std::assert_matches;
+
 use futures_util::future::join_all;
 use macula::rpc::{DeadlineBudget, Request, RpcError};
 use nebula::call::KEY_HEADER;
@@ -133,7 +135,7 @@ fn call_is_overloaded_when_the_mailbox_is_full() {
         ada.get().await.unwrap();
         let ended = join_all((0..66).map(|_| ada.add(20).into_future())).await;
         assert!(ended[..65].iter().all(Result::is_ok));
-        assert!(matches!(ended[65], Err(CallError::Overloaded { .. })), "{:?}", ended[65]);
+        assert_matches!(ended[65], Err(CallError::Overloaded { .. }), "{:?}", ended[65]);
     });
 }
 
@@ -146,7 +148,7 @@ fn call_that_times_out_in_the_mailbox_does_not_run_and_keeps_the_actor() {
             let (slow, late) = (ada.add(3000), ada.note().timeout(SECOND));
             let (slow, late) = tokio::join!(slow.into_future(), late.into_future());
             let late = late.unwrap_err();
-            assert!(matches!(late, CallError::Deadline(_)), "{late:#}");
+            assert_matches!(late, CallError::Deadline(_), "{late:#}");
             assert_eq!(late.executed(), Executed::No);
             assert_eq!(ada.get().await.unwrap(), slow.unwrap());
         }
@@ -240,7 +242,7 @@ fn node_keeps_its_actors_after_a_malformed_claim() {
                 is_paced: false,
             };
             let answer = shop.mesh().call_to(nodes[0].id(), request).await.result;
-            assert!(matches!(answer, Err(RpcError::Malformed(_))), "{answer:?}");
+            assert_matches!(answer, Err(RpcError::Malformed(_)));
         }
         assert_eq!(ada.note().await, Ok(2));
     });
@@ -302,7 +304,7 @@ async fn local_client_calls_its_single_actor_for_any_key() {
     let (ada, bob) = (counters.key("ada"), counters.key("bob"));
     let both = tokio::join!(ada.add(100).into_future(), bob.add(1).into_future());
     assert_eq!(both, (Ok(1), Ok(2)));
-    assert!(matches!(ada.panic().await, Err(CallError::Panicked { .. })));
+    assert_matches!(ada.panic().await, Err(CallError::Panicked { .. }));
     assert!(ada.get().await.unwrap_err().to_string().contains("was dropped"));
 }
 
@@ -319,7 +321,7 @@ fn service_does_not_start_with_invalid_settings() {
     run(13, async |mut cluster, database| {
         let (_nodes, shop) = start(&mut cluster, &database, &["a"]).await;
         let not_keyed = shop.serve(Service::new(Plain).exclusive()).await.unwrap_err();
-        assert!(matches!(not_keyed, ServiceError::NotKeyed("exclusive")), "{not_keyed}");
+        assert_matches!(not_keyed, ServiceError::NotKeyed("exclusive"), "{not_keyed}");
         let mixed = shop.serve(database.service().exclusive()).await.unwrap_err();
         assert!(mixed.to_string().contains("stop the service on all nodes first"), "{mixed}");
         let long = shop.serve(database.service().name("n".repeat(117))).await.unwrap_err();

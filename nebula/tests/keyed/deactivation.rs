@@ -1,5 +1,7 @@
 //! Deactivation of actors on a single node.
 
+use std::assert_matches;
+
 use nebula::keyed::LeaveReason::{Crowded, Idle, Stopped};
 use nebula::testing::ms;
 use nebula::{CallError, Service};
@@ -52,7 +54,7 @@ fn longest_idle_actor_is_evicted_when_the_node_is_full() {
             eve.add(100).into_future(),
             bob.get().into_future()
         );
-        assert!(matches!(third, Err(CallError::Overloaded { .. })), "{third:?}");
+        assert_matches!(third, Err(CallError::Overloaded { .. }));
     });
 }
 
@@ -63,11 +65,11 @@ fn actor_is_reactivated_without_on_leave_when_a_call_panics_or_is_aborted() {
         for (saved, caller) in [(1, &shop), (2, &nodes[0])] {
             let ada = CounterClient::new(caller).key("ada");
             assert_eq!(ada.add(0).await, Ok(saved));
-            assert!(matches!(ada.panic().await, Err(CallError::Panicked { .. })));
+            assert_matches!(ada.panic().await, Err(CallError::Panicked { .. }));
             assert_eq!(ada.get().await, Ok(saved));
             let (cut_off, next) = (ada.add(2000).timeout(SECOND), ada.get());
             let (cut_off, next) = tokio::join!(cut_off.into_future(), next.into_future());
-            assert!(matches!(cut_off, Err(CallError::Deadline(_))), "{cut_off:?}");
+            assert_matches!(cut_off, Err(CallError::Deadline(_)));
             assert_eq!(next, Ok(saved));
         }
         let books = database.books();

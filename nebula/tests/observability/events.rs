@@ -1,5 +1,6 @@
 //! The event stream of a node.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use futures_util::StreamExt;
@@ -67,9 +68,9 @@ async fn joining_and_leaving_nodes_are_events() {
     let first = site.node("first").await;
     let mut events = first.events();
     let second = site.node("second").await;
-    assert!(matches!(events.next().await, Some(NodeEvent::Up(node)) if node == second.id()));
+    assert_matches!(events.next().await, Some(NodeEvent::Up(node)) if node == second.id());
     second.shutdown().await.unwrap();
-    assert!(matches!(events.next().await, Some(NodeEvent::Down(node)) if node == second.id()));
+    assert_matches!(events.next().await, Some(NodeEvent::Down(node)) if node == second.id());
 }
 
 /// A slow reader is told how many events it missed, and then receives the buffered events.
@@ -86,7 +87,7 @@ async fn slow_event_reader_receives_the_number_of_missed_events() {
             _ => service.activate("night").await.unwrap(),
         }
         while let Ok(event) = timeout(QUIET_INTERVAL, quick.next()).await {
-            assert!(matches!(event, Some(NodeEvent::Service(_))), "{event:?}");
+            assert_matches!(event, Some(NodeEvent::Service(_)));
             told += 1;
         }
     }
@@ -96,7 +97,7 @@ async fn slow_event_reader_receives_the_number_of_missed_events() {
     };
     let mut left = 0;
     while let Ok(event) = timeout(QUIET_INTERVAL, slow.next()).await {
-        assert!(matches!(event, Some(NodeEvent::Service(_))), "{event:?}");
+        assert_matches!(event, Some(NodeEvent::Service(_)));
         left += 1;
     }
     assert_eq!((missed + left, left), (told, 256));

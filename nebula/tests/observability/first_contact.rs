@@ -1,5 +1,6 @@
 //! What a node says about its start, its peers and a newcomer's mistakes.
 
+use std::assert_matches;
 use std::io::{self, Write};
 use std::process::{Command, Output};
 use std::sync::Mutex;
@@ -31,7 +32,7 @@ fn logged(parts: &[&str]) -> bool {
 
 /// The event after the next `Down`, which must be about `node`.
 async fn after_down(events: &mut Events, node: &Node) -> NodeEvent {
-    assert!(matches!(events.next().await, Some(NodeEvent::Down(id)) if id == node.id()));
+    assert_matches!(events.next().await, Some(NodeEvent::Down(id)) if id == node.id());
     events.next().await.unwrap()
 }
 
@@ -58,7 +59,7 @@ async fn shutdown_differs_from_crash_and_stall_in_events_and_log() {
 
     cluster.shutdown(&leaving).await.unwrap();
     let event = after_down(&mut events, &leaving).await;
-    assert!(matches!(&event, NodeEvent::Left { name, .. } if name == "leaving"), "{event:?}");
+    assert_matches!(&event, NodeEvent::Left { name, .. } if name == "leaving");
     assert!(logged(&["node down after a graceful shutdown", "node=leaving"]));
     assert!(!logged(&["without a shutdown"]));
 
@@ -241,6 +242,6 @@ async fn variable_without_config_env_is_named() {
     }
     let output = start_with(&[("NODE__TAGS", "canary"), ("NODE_OPTIONS", "--inspect")]);
     let warnings = Vec::from_iter(output.lines().filter(|line| line.contains("`config_env(")));
-    assert!(matches!(warnings[..], [line] if line.contains("NODE__TAGS")), "{output}");
+    assert_matches!(warnings[..], [line] if line.contains("NODE__TAGS"), "{output}");
     assert!(!output.contains("canary"), "a value may be a secret: {output}");
 }

@@ -1,5 +1,6 @@
 //! Interceptors, which run before a call leaves its node and after it has ended.
 
+use std::assert_matches;
 use std::future::ready;
 use std::time::Duration;
 
@@ -158,7 +159,7 @@ async fn call_rejected_by_an_interceptor_is_not_made() {
             ended("one", "denied");
         }
         let refused = echo.twice(FULL).await.unwrap_err();
-        assert!(matches!(refused, CallError::Overloaded { .. }), "{refused}");
+        assert_matches!(refused, CallError::Overloaded { .. }, "{refused}");
         ended("one", "overloaded");
         let replies = echo.twice(REJECTED).all().await.unwrap();
         assert!(replies.iter().all(|entry| matches!(entry.result, Err(CallError::Denied(_)))));
@@ -174,7 +175,7 @@ async fn call_rejected_by_an_interceptor_is_not_made() {
         assert!(echo.twice(REJECTED).quorum(at_least(1)).await.is_err());
         ended("quorum", "failed");
         let refused = echo.twice(REJECTED).cast().await.unwrap_err();
-        assert!(matches!(refused, CallError::Denied(_)), "{refused}");
+        assert_matches!(refused, CallError::Denied(_), "{refused}");
         ended("cast", "denied");
     }
 }
@@ -186,12 +187,12 @@ async fn interceptors_see_the_outcome_of_expired_dropped_and_unserved_calls() {
     for node in pair(&notes).await {
         let echo = EchoClient::new(&node);
         let late = echo.waits().timeout(SECOND).await;
-        assert!(matches!(late, Err(CallError::Deadline(_))), "{late:?}");
+        assert_matches!(late, Err(CallError::Deadline(_)));
         assert_eq!(notes.take().pop().unwrap(), "first waits deadline");
         assert!(tokio::time::timeout(SECOND, echo.waits().timeout(9 * SECOND)).await.is_err());
         assert_eq!(notes.take().pop().unwrap(), "first waits dropped");
         let unknown = node.call_raw("Echo", "nothing", json!([])).await;
-        assert!(matches!(unknown, Err(CallError::NoProvider(_))), "{unknown:?}");
+        assert_matches!(unknown, Err(CallError::NoProvider(_)));
         assert_eq!(notes.take().pop().unwrap(), "first nothing no_provider");
     }
 }

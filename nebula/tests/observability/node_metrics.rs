@@ -1,5 +1,6 @@
 //! The metrics of a node.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
@@ -299,7 +300,7 @@ async fn calls_rejected_by_a_concurrency_limit_are_counted() {
     assert_eq!(near.waits().all().await.unwrap().ok().count(), 0);
     assert_eq!(counted().await, 3.0);
     let raw = first.call_raw("Narrow", "waits", serde_json::json!([])).await;
-    assert!(matches!(raw, Err(CallError::Overloaded { .. })), "{raw:?}");
+    assert_matches!(raw, Err(CallError::Overloaded { .. }));
     assert_eq!(counted().await, 4.0);
 }
 

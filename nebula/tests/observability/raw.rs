@@ -1,5 +1,7 @@
 //! Traces, spans and metrics of calls by name.
 
+use std::assert_matches;
+
 use nebula::prelude::*;
 use nebula::{Executed, Node, TraceContext};
 use serde_json::{Value, json};
@@ -113,7 +115,7 @@ async fn call_by_name_with_invalid_or_too_many_headers_is_rejected() {
         let more = (0..32).fold(call(), |call, n| call.header(format!("k{n}"), "v"));
         for wrong in [more, call().header("No", "v")] {
             let error = wrong.await.unwrap_err();
-            assert!(matches!(error, CallError::Protocol(_)), "{error:?}");
+            assert_matches!(error, CallError::Protocol(_));
             assert_eq!(error.executed(), Executed::No);
             assert!(error.to_string().contains("invalid header `"), "{error}");
         }

@@ -1,5 +1,6 @@
 //! Warnings that must name the affected service.
 
+use std::assert_matches;
 use std::cell::RefCell;
 use std::io;
 use std::time::Duration;
@@ -101,7 +102,7 @@ async fn contract_name_conflict_is_logged_once_with_both_modules() {
     let _client = mail::QueueClient::new(&web);
     sleep(CONTRACT_CHECK_INTERVAL).await;
     let lines = take_lines(CONFLICT);
-    assert!(matches!(&lines[..], [line] if line.contains("this node calls")), "{lines:#?}");
+    assert_matches!(&lines[..], [line] if line.contains("this node calls"), "{lines:#?}");
 
     cluster.shutdown(&print).await.unwrap();
     sleep(CONTRACT_CHECK_INTERVAL).await;
@@ -110,7 +111,7 @@ async fn contract_name_conflict_is_logged_once_with_both_modules() {
     cluster.settle().await;
     sleep(CONTRACT_CHECK_INTERVAL).await;
     let lines = take_lines(CONFLICT);
-    assert!(matches!(&lines[..], [line] if line.contains("node=print-1")), "{lines:#?}");
+    assert_matches!(&lines[..], [line] if line.contains("node=print-1"), "{lines:#?}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -163,7 +164,7 @@ async fn withheld_status_is_logged_with_its_service_when_there_is_no_plugin() {
     cluster.settle().await;
     let assert_names = |service: &str| {
         let (lines, field) = (take_lines("withheld"), format!("service=\"{service}\""));
-        assert!(matches!(&lines[..], [line] if line.contains(&field)), "{lines:#?}");
+        assert_matches!(&lines[..], [line] if line.contains(&field), "{lines:#?}");
     };
     for node in [&server, &web] {
         node.call_raw("Printer", "print", json!([])).public_errors().await.unwrap_err();

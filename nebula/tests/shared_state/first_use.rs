@@ -1,5 +1,7 @@
 //! Nodes that have not received the shared state yet.
 
+use std::assert_matches;
+
 use nebula::shared::{Key, Set, SharedError};
 use nebula::testing::{Cluster, TestNode, ms, run};
 use test_support::CapturedLog;
@@ -47,7 +49,7 @@ async fn isolated_node_is_not_synced_until_it_has_reached_its_cluster() {
             new = cluster.restart(&new).await;
         }
         let admins = new.shared(ADMINS);
-        assert!(matches!(admins.synced().await, Err(SharedError::NotSynced(_))));
+        assert_matches!(admins.synced().await, Err(SharedError::NotSynced(_)));
         cluster.heal();
         cluster.settle().await;
         admins.synced().await.unwrap();

@@ -1,5 +1,6 @@
 //! Keys that two releases of a program encode in different ways.
 
+use std::assert_matches;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fmt::Debug;
 
@@ -165,9 +166,9 @@ async fn keys_are_equal_if_their_values_are() {
     let maps = node.shared(Key::<Map<(u8, HashMap<String, u8>), u8>>::new("maps"));
     for _ in 0..20 {
         let error = tags.insert(HashSet::from([1, 2])).unwrap_err();
-        assert!(matches!(error, SharedError::Unordered), "{error}");
+        assert_matches!(error, SharedError::Unordered, "{error}");
         let key = (1, HashMap::from([("a".to_owned(), 1), ("b".to_owned(), 2)]));
-        assert!(matches!(maps.insert(key, 1), Err(SharedError::Unordered)));
+        assert_matches!(maps.insert(key, 1), Err(SharedError::Unordered));
     }
     assert!(tags.is_empty() && maps.is_empty());
     let lists = node.shared(Key::<Set<BTreeMap<String, Vec<u8>>>>::new("lists"));

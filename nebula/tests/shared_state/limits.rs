@@ -1,5 +1,7 @@
 //! Size limits, and use of a stopped node.
 
+use std::assert_matches;
+
 use nebula::shared::{Key, Presence, SharedError};
 use nebula::testing::Cluster;
 
@@ -11,9 +13,9 @@ async fn entries_are_rejected_beyond_the_limits_and_change_nothing() {
     let node = cluster.node("a").start().await;
     let files = node.shared(FILES);
     let error = files.track("a".repeat(2000), String::new()).unwrap_err();
-    assert!(matches!(error, SharedError::TooLarge { part: "key", limit: 1024, .. }), "{error}");
+    assert_matches!(error, SharedError::TooLarge { part: "key", limit: 1024, .. }, "{error}");
     let error = files.track("a", "b".repeat(20_000)).unwrap_err();
-    assert!(matches!(error, SharedError::TooLarge { part: "value", limit: 16384, .. }), "{error}");
+    assert_matches!(error, SharedError::TooLarge { part: "value", limit: 16384, .. }, "{error}");
     assert!(files.is_empty());
 
     let mut all = Vec::new();
@@ -23,7 +25,7 @@ async fn entries_are_rejected_beyond_the_limits_and_change_nothing() {
             Err(error) => break error,
         }
     };
-    assert!(matches!(error, SharedError::Full { .. }), "{error}");
+    assert_matches!(error, SharedError::Full { .. }, "{error}");
     assert_eq!(files.get("a").len(), all.len());
     assert!((4000..4200).contains(&all.len()), "{}", all.len());
     let mut updates = all.iter().map(|entry| entry.update("b".repeat(16_300)));

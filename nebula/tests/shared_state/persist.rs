@@ -1,5 +1,6 @@
 //! Persistence to disk.
 
+use std::assert_matches;
 use std::path::Path;
 #[cfg(target_os = "linux")]
 use std::process::Command;
@@ -71,7 +72,7 @@ async fn unusable_directory_is_rejected_with_the_reason() {
     let a = start(&mut cluster, "a", &dir.path().join("a")).await;
     let b = cluster.node("b").start().await;
     let error = b.persist_shared(dir.path().join("a")).await.unwrap_err();
-    assert!(matches!(error, SharedError::Storage { .. }), "{error}");
+    assert_matches!(error, SharedError::Storage { .. }, "{error}");
     assert!(error.to_string().contains("in use by another node"), "{error}");
     cluster.shutdown(&a).await.unwrap();
     b.persist_shared(dir.path().join("a")).await.unwrap();

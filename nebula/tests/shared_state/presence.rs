@@ -1,5 +1,6 @@
 //! Presence tracking.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use nebula::shared::{Change, Key, Presence, SharedError, Tracked};
@@ -117,10 +118,10 @@ async fn node_brings_its_entries_back_after_a_partition() {
     assert_eq!((keys(&on_a), keys(&on_b)), (vec![1], vec![2]));
     // Changes made during the partition also arrive after it heals.
     let meanwhile = on_a.track(3, "a".into()).unwrap();
-    assert!(matches!(
+    assert_matches!(
         meanwhile.on(1).await,
         Err(SharedError::NotConfirmed { reached: 0, wanted: 1 })
-    ));
+    );
     cluster.heal();
     sleep(Duration::from_secs(60)).await;
     assert_eq!((keys(&on_a), keys(&on_b)), (vec![1, 2, 3], vec![1, 2, 3]));

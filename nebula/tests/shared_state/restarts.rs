@@ -1,5 +1,6 @@
 //! Shared state across node starts and stops.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -175,7 +176,7 @@ async fn synced_fails_when_the_source_has_left_too_early() {
     sleep(1000 * MS).await;
     cluster.kill(&old);
     let error = timeout(Duration::from_secs(9), flags.synced()).await.unwrap().unwrap_err();
-    assert!(matches!(&error, SharedError::SourceLeft(node) if &*node.name == "old"), "{error}");
+    assert_matches!(&error, SharedError::SourceLeft(node) if &*node.name == "old", "{error}");
     flags.insert(1, Vec::new()).unwrap();
     assert_eq!(flags.len(), 1);
 }

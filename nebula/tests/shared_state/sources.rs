@@ -1,5 +1,6 @@
 //! Which peers a starting node accepts as sources of its initial sync.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -43,7 +44,7 @@ async fn nodes_that_are_isolated_together_replicate_but_sync_only_after_their_jo
     let restarted = join_all(nodes[3..].iter().map(|node| cluster.restart(node))).await;
     let [first, second] = [0, 1].map(|index| restarted[index].shared(PAGES));
     for pages in [&first, &second] {
-        assert!(matches!(pages.synced().await, Err(SharedError::NotSynced(_))));
+        assert_matches!(pages.synced().await, Err(SharedError::NotSynced(_)));
     }
     first.remove(0_u32).unwrap();
     first.insert(7_u32, String::new()).unwrap().on(1).await.unwrap();

@@ -1,5 +1,6 @@
 //! Starts and stops that are slow or busy: an unfinished transfer never counts as complete.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use macula::IncidentKind;
@@ -49,7 +50,7 @@ async fn slow_transfer_fails_synced_and_still_completes() {
         cluster.everywhere().delay(ms(5)).bandwidth(bytes_per_second);
         let new = cluster.node("new").start().await;
         let pages = new.shared(PAGES);
-        assert!(matches!(pages.synced().await, Err(SharedError::NotSynced(_))));
+        assert_matches!(pages.synced().await, Err(SharedError::NotSynced(_)));
         pages.remove(3_u32).unwrap();
         sleep(ms(1500)).await;
         assert!(new.mesh().incidents().iter().any(|it| it.kind == IncidentKind::SyncOverdue));
@@ -105,7 +106,7 @@ async fn unreadable_file_keeps_peers_unsynced_until_it_is_loaded() {
     store.persist_shared(dir.path()).await.unwrap_err();
     let web = cluster.node("web").start().await;
     let pages = web.shared(PAGES);
-    assert!(matches!(pages.synced().await, Err(SharedError::NotSynced(_))));
+    assert_matches!(pages.synced().await, Err(SharedError::NotSynced(_)));
     std::fs::write(&file, content).unwrap();
     store.persist_shared(dir.path()).await.unwrap();
     pages.synced().await.unwrap();
@@ -217,7 +218,7 @@ async fn source_that_leaves_during_the_first_chunk_is_reported() {
     sleep(ms(2000)).await;
     cluster.kill(&old);
     sleep(Duration::from_secs(30)).await;
-    assert!(matches!(pages.synced().await, Err(SharedError::SourceLeft(_))));
+    assert_matches!(pages.synced().await, Err(SharedError::SourceLeft(_)));
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,5 +1,7 @@
 //! The input of a bidirectional stream flows, and counts as activity, whatever its output does.
 
+use std::assert_matches;
+
 use tokio::sync::mpsc;
 
 use super::*;
@@ -86,7 +88,7 @@ async fn input_restarts_the_idle_timeout() {
     for node in &nodes {
         let began = Instant::now();
         let output = TallyClient::new(node).count(slow_input().chain(stream::pending())).await;
-        assert!(matches!(all(output.unwrap()).await, Err(CallError::Deadline(_))));
+        assert_matches!(all(output.unwrap()).await, Err(CallError::Deadline(_)));
         assert_eq!(began.elapsed().as_secs(), 7, "{}", node.name());
     }
 }

@@ -1,5 +1,7 @@
 //! A cancellation reaches open streams, and never looks like the end of an input.
 
+use std::assert_matches;
+
 use tokio::sync::{mpsc, watch};
 
 use super::bidirectional::channel;
@@ -105,7 +107,7 @@ async fn upload_from_channel(node: &TestNode, end: End, in_task: bool, is_bidire
             // Other tasks may see the closed channel before the call sees the cancellation.
             sleep(SECOND / 10).await;
             let result = call.await;
-            assert!(matches!(result, Err(CallError::Cancelled(_))), "{result:?}");
+            assert_matches!(result, Err(CallError::Cancelled(_)));
         }
     }
 }
@@ -151,7 +153,7 @@ async fn cancelled_parent_fails_an_open_stream_and_stops_its_handler() {
             sleep(SECOND / 2).await;
             drop(parent);
             let error = timeout(SECOND, reader).await.unwrap().unwrap().pop().unwrap().unwrap_err();
-            assert!(matches!(error, CallError::Cancelled(_)), "{error}");
+            assert_matches!(error, CallError::Cancelled(_), "{error}");
             assert_eq!(error.executed(), Executed::Yes);
             timeout(SECOND, running.closed()).await.unwrap();
         }

@@ -1,5 +1,7 @@
 //! Timeouts, service shutdown and plugins, for streaming methods.
 
+use std::assert_matches;
+
 use super::*;
 
 #[tokio::test(start_paused = true)]
@@ -10,14 +12,14 @@ async fn stalled_stream_fails_when_it_has_an_idle_timeout() {
         assert_eq!(items.next().await, Some(Ok(1)), "{place}");
         let began = Instant::now();
         let error = items.next().await.unwrap().unwrap_err();
-        assert!(matches!(error, CallError::Deadline(_)), "{place}: {error}");
+        assert_matches!(error, CallError::Deadline(_), "{place}: {error}");
         assert_eq!(began.elapsed().as_secs(), 3);
         assert_eq!(items.next().await, None);
         world.idle().await;
 
         let began = Instant::now();
         let error = files.sum(stream::pending::<Even>()).idle(3 * SECOND).await.unwrap_err();
-        assert!(matches!(error, CallError::Deadline(_)), "{place}: {error}");
+        assert_matches!(error, CallError::Deadline(_), "{place}: {error}");
         assert!(error.to_string().contains("`idle`"), "{place}: {error}");
         assert_eq!(began.elapsed().as_secs(), 3, "{place}");
         world.idle().await;
@@ -45,7 +47,7 @@ async fn slow_reader_gets_all_items_and_stalled_reader_times_out() {
                 break error;
             }
         };
-        assert!(matches!(last, CallError::Deadline(_)), "{last}");
+        assert_matches!(last, CallError::Deadline(_), "{last}");
     }
 }
 
@@ -55,7 +57,7 @@ async fn timeout_limits_the_opening_and_the_reply_after_the_input() {
     for (place, files) in &world.clients {
         let began = Instant::now();
         let error = files.late().await.unwrap_err();
-        assert!(matches!(error, CallError::Deadline(_)), "{place}: {error}");
+        assert_matches!(error, CallError::Deadline(_), "{place}: {error}");
         assert_eq!(began.elapsed().as_secs(), 1, "{place}");
         world.idle().await;
 
@@ -66,7 +68,7 @@ async fn timeout_limits_the_opening_and_the_reply_after_the_input() {
         });
         let began = Instant::now();
         let error = files.forgets(slow).await.unwrap_err();
-        assert!(matches!(error, CallError::Deadline(_)), "{place}: {error}");
+        assert_matches!(error, CallError::Deadline(_), "{place}: {error}");
         assert_eq!(began.elapsed().as_secs(), 22, "{place}");
         world.idle().await;
     }
@@ -101,7 +103,7 @@ async fn stream_beyond_the_limit_between_two_nodes_says_what_is_counted() {
     }
     let upload = files.echo(stream::iter([Even(2)])).await.unwrap_err();
     for full in [upload, files.stalls().await.unwrap_err()] {
-        assert!(matches!(full, CallError::Overloaded { .. }), "{full:?}");
+        assert_matches!(full, CallError::Overloaded { .. });
         assert!(full.to_string().contains("512 streaming calls to"), "{full}");
         assert_eq!(full.executed(), Executed::No);
     }
@@ -210,11 +212,11 @@ async fn idle_times_out_a_handler_that_leaves_its_input_unread() {
     assert_eq!(slow.count_or_time_out(stream::iter([119, 119, 0])).await, Ok(3));
     let began = Instant::now();
     let error = slow.count_or_time_out(stream::iter([0, 600, 0])).await.unwrap_err();
-    assert!(matches!(error, CallError::Deadline(_)), "{error}");
+    assert_matches!(error, CallError::Deadline(_), "{error}");
     assert_eq!((began.elapsed().as_secs(), error.executed()), (2 * 3600, Executed::Yes));
     let hangs = slow.hang(stream::iter([0]).chain(stream::pending())).idle(60 * SECOND);
     let error = timeout(180 * SECOND, hangs).await.unwrap().unwrap_err();
-    assert!(matches!(error, CallError::Deadline(_)), "{error}");
+    assert_matches!(error, CallError::Deadline(_), "{error}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -310,14 +312,14 @@ async fn shutdown_closes_idle_streams_and_lets_others_finish() {
         tokio::join!(shutdown, silent.next(), local.next(), read, endless);
     for upload in uploads {
         let ended = upload.await.unwrap();
-        assert!(matches!(ended, Err(CallError::Disconnected(_))), "{ended:?}");
+        assert_matches!(ended, Err(CallError::Disconnected(_)));
     }
     assert!(ended < 10 * SECOND, "must finish within the grace period");
     for silent in [silent, local] {
-        assert!(matches!(silent, Some(Err(CallError::Disconnected(_)))), "{silent:?}");
+        assert_matches!(silent, Some(Err(CallError::Disconnected(_))));
     }
     assert_eq!(read, 50);
-    assert!(matches!(endless, Some(Err(CallError::Disconnected(_)))), "{endless:?}");
+    assert_matches!(endless, Some(Err(CallError::Disconnected(_))));
 }
 
 /// Records what `after` hooks see, and rejects callers without a name.
@@ -362,12 +364,12 @@ async fn plugins_limits_and_deadlines_hold_for_streams() {
     for node in [&caller, &server] {
         let files = FilesClient::new(node);
         let denied = files.tail(0, 5).await.unwrap_err();
-        assert!(matches!(denied, CallError::Denied(_)), "{denied}");
+        assert_matches!(denied, CallError::Denied(_), "{denied}");
         let files = files.with(|options| options.header("name", "Ada"));
         assert_eq!(all(files.tail(0, 5).await.unwrap()).await.unwrap().len(), 5);
         // The plugin's timeout covers the time until the stream starts.
         let late = files.late().timeout(10 * SECOND).await.unwrap_err();
-        assert!(matches!(late, CallError::Deadline(_)), "{late}");
+        assert_matches!(late, CallError::Deadline(_), "{late}");
         let mut silent = files.stalls().await.unwrap();
         assert_eq!(silent.next().await, Some(Ok(1)));
         assert!(timeout(100 * SECOND, silent.next()).await.is_err());

@@ -1,5 +1,7 @@
 //! More streams between two nodes than the default limit, and uploads that begin late.
 
+use std::assert_matches;
+
 use futures_util::FutureExt as _;
 
 use super::*;
@@ -111,7 +113,7 @@ async fn explicit_timeout_bounds_the_first_item() {
             ("default of the node", feeds.count(none()).into_future().boxed(), 30),
         ] {
             let began = Instant::now();
-            assert!(matches!(call.await, Err(CallError::Deadline(_))));
+            assert_matches!(call.await, Err(CallError::Deadline(_)));
             assert_eq!(began.elapsed().as_secs(), seconds, "{}, {source}", node.name());
         }
         let second = stream::iter([1_u8]).then(|item| sleep(20 * SECOND).map(move |()| item));

@@ -1,5 +1,6 @@
 //! Methods that take and return streams, called locally and remotely.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::time::Duration;
@@ -335,7 +336,7 @@ async fn panic_in_the_middle_is_the_last_item() {
             assert_eq!(numbers.next().await, Some(Ok(n)), "{place}");
         }
         let error = numbers.next().await.unwrap().unwrap_err();
-        assert!(matches!(&error, CallError::Panicked { .. }), "{place}: {error:?}");
+        assert_matches!(&error, CallError::Panicked { .. }, "{place}: {error:?}");
         assert_eq!(error.executed(), Executed::Yes);
         assert_eq!(numbers.next().await, None);
     }
@@ -354,7 +355,7 @@ async fn items_are_complete_for_every_length_when_nothing_waits() {
                 assert_eq!(numbers.next().await, Some(Ok(n)), "{place}");
             }
             let error = numbers.next().await.unwrap().unwrap_err();
-            assert!(matches!(&error, CallError::Panicked { .. }), "{place}: {error:?}");
+            assert_matches!(&error, CallError::Panicked { .. }, "{place}: {error:?}");
         }
     }
 }
@@ -368,7 +369,7 @@ async fn time_for_the_reply_begins_when_the_handler_has_read_its_input() {
         assert_eq!(files.pass_on(numbers()).await, Ok(380), "{place}");
         let began = Instant::now();
         let error = files.gives_up(stream::iter([1]).chain(stream::pending())).await.unwrap_err();
-        assert!(matches!(error, CallError::Deadline(_)), "{place}: {error}");
+        assert_matches!(error, CallError::Deadline(_), "{place}: {error}");
         assert_eq!(began.elapsed().as_secs(), 2, "{place}");
         world.idle().await;
     }
@@ -464,7 +465,7 @@ async fn stream_ends_with_an_error_when_its_node_is_killed() {
     assert_eq!(items.next().await, Some(Ok(1)));
     cluster.kill(&server);
     let error = timeout(60 * SECOND, items.next()).await.unwrap().unwrap().unwrap_err();
-    assert!(matches!(error, CallError::Disconnected(_)), "{error}");
+    assert_matches!(error, CallError::Disconnected(_), "{error}");
     assert_eq!(error.executed(), Executed::Yes);
     assert_eq!(items.next().await, None);
 }

@@ -1,5 +1,7 @@
 //! Every reader and writer of a stream learns how the call ended, on any task or thread.
 
+use std::assert_matches;
+
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
@@ -221,7 +223,7 @@ async fn bidirectional_stream_that_does_not_open_fails_at_its_timeout_or_idle_ti
             let began = Instant::now();
             let call = uploads.talk(unfinished(0..said), first).idle(idle * SECOND);
             let error = call.await.map(drop).unwrap_err();
-            assert!(matches!(error, CallError::Deadline(_)), "{place}: {error}");
+            assert_matches!(error, CallError::Deadline(_), "{place}: {error}");
             let elapsed = began.elapsed().as_secs();
             assert!(seconds.contains(&elapsed), "{place}: {first}, {said}, {idle}: {elapsed} s");
         }

@@ -1,5 +1,7 @@
 //! Network partitions, one-way link failures and node pauses.
 
+use std::assert_matches;
+
 use nebula::prelude::*;
 use nebula::testing::{Cluster, TestNode, ms};
 use tokio::time::{Instant, timeout};
@@ -116,7 +118,7 @@ async fn paused_node_is_avoided_and_returns() {
         assert_eq!(notes.echo(number).await, Ok(number));
     }
     let alone = notes.echo(1).to(a.id()).timeout(ms(2000)).await.unwrap_err();
-    assert!(matches!(alone, CallError::Deadline(_) | CallError::Disconnected(_)), "{alone:#}");
+    assert_matches!(alone, CallError::Deadline(_) | CallError::Disconnected(_), "{alone:#}");
     cluster.settle().await;
     assert_eq!(known(&d), ["b", "c", "d"]);
     // The paused node still runs, and sees the other nodes become unresponsive.

@@ -76,7 +76,7 @@ pub fn decode(bytes: &[u8]) -> Result<String, NoText> {
         [0xff, 0xfe, rest @ ..] => from_utf16(rest, u16::from_le_bytes)?,
         [0xfe, 0xff, rest @ ..] => from_utf16(rest, u16::from_be_bytes)?,
         _ => {
-            let bytes = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes);
+            let bytes = bytes.trim_prefix(b"\xef\xbb\xbf");
             let valid = |end| bytes.get(..end).and_then(|valid| str::from_utf8(valid).ok());
             match str::from_utf8(bytes) {
                 Ok(text) => text.to_owned(),

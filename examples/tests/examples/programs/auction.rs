@@ -1,6 +1,7 @@
 //! Stops and kills nodes of the `auction` example, and prints how long the lots of a killed node
 //! are unavailable.
 
+use std::assert_matches;
 use std::cell::{Cell, RefCell};
 use std::path::Path;
 use std::process::{Child, Stdio};
@@ -118,10 +119,7 @@ async fn auction_example_closes_a_lot_by_its_timer() {
 
     next_standing(&mut standings, |standing| standing.is_closed).await;
     let late = auctions.key("vase").bid("ada".into(), 20).await;
-    assert!(
-        matches!(&late, Err(CallError::App(status)) if status.code() == "conflict"),
-        "{late:?}"
-    );
+    assert_matches!(&late, Err(CallError::App(status)) if status.code() == "conflict");
 }
 
 #[tokio::test]

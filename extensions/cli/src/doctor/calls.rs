@@ -250,7 +250,7 @@ fn unique_names<'r>(names: impl Iterator<Item = &'r str>) -> Vec<&'r str> {
 }
 
 fn last_error(method: &str, last: &Symptom) -> String {
-    let message = last.message.strip_prefix(&format!("`{method}`: ")).unwrap_or(&last.message);
+    let message = last.message.trim_prefix(&format!("`{method}`: "));
     if message.is_empty() {
         return String::new();
     }

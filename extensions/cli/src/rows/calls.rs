@@ -196,7 +196,7 @@ pub(crate) fn failure_rows(
             let Failures { service, cause, discriminator, count, age, error, .. } = failures;
             let method = format!("{service}.{}", failures.method);
             // Strip the method name from the error, since it has its own column.
-            let error = error.strip_prefix(&format!("`{method}`: ")).unwrap_or(&error);
+            let error = error.trim_prefix(&format!("`{method}`: "));
             let key = (method.clone(), cause.clone(), discriminator);
             let row = rows.entry(key).or_insert_with(|| FailureRow {
                 age_ms: u64::MAX,

@@ -1,5 +1,6 @@
 //! `nebula lock`.
 
+use std::assert_matches;
 use std::io::{BufRead as _, BufReader, Read as _};
 use std::process::{Child, Stdio};
 
@@ -38,7 +39,7 @@ async fn command_receives_the_token_and_its_status_is_propagated() {
     assert_eq!((busy.status.code(), text(&busy.stderr)), (Some(75), ""));
     let late = run(&cluster, &["lock", "mail", "--timeout", "1", "--", "echo", "ran"]).await;
     // On a busy machine, the CLI may not have learned of the holder.
-    assert!(matches!(late.status.code(), Some(75 | 4)), "{late:?}");
+    assert_matches!(late.status.code(), Some(75 | 4), "{late:?}");
     assert!(busy.stdout.is_empty() && late.stdout.is_empty());
     for (name, status, output) in [("mail", 75, ""), ("free", 0, "ran")] {
         let at_once = run(&cluster, &["lock", name, "--timeout", "0", "--", "echo", "ran"]).await;

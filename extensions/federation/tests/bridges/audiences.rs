@@ -1,5 +1,7 @@
 //! Proved cluster names, exports to some clusters, and the cluster of an event.
 
+use std::assert_matches;
+
 use bytes::Bytes;
 use macula::rpc::{DeadlineBudget, Headers, Request, RpcError};
 use nebula::bridging::CLUSTERS_METADATA;
@@ -86,7 +88,7 @@ async fn shop_cannot_pose_as_another_cluster() {
     offered(&liar, "Stock@hq", 1).await;
     sleep(5 * SECOND).await;
 
-    assert!(matches!(StockClient::new(&till).left(0).await, Err(CallError::NoProvider(_))));
+    assert_matches!(StockClient::new(&till).left(0).await, Err(CallError::NoProvider(_)));
     assert!(call_directly(&liar, "bank", &hq).await.is_err());
     assert_eq!(far.runs(), 0);
 }

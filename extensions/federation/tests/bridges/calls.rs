@@ -1,5 +1,6 @@
 //! Which calls cross a bridge, and how they are routed.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use nebula::call::StoredCall;
@@ -176,7 +177,7 @@ async fn version_requirement_applies_to_the_remote_service() {
     let shop = Shop::start(1).await;
     let wanting = |text: &str| shop.stock.with(|options| options.version(text.parse().unwrap()));
     assert_eq!(wanting("^1.1").left(0).await.unwrap(), "far");
-    assert!(matches!(wanting("^2").left(0).await, Err(CallError::NoProvider(_))));
+    assert_matches!(wanting("^2").left(0).await, Err(CallError::NoProvider(_)));
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,5 +1,6 @@
 //! Bridges and remote nodes that are lost, partitioned or stopped.
 
+use std::assert_matches;
 use std::cell::Cell;
 
 use futures_util::future::join_all;
@@ -86,7 +87,7 @@ async fn caller_learns_that_the_method_may_have_run_when_a_node_behind_the_bridg
         let (result, ()) = tokio::join!(shop.stock.take(1000, false).timeout(600 * SECOND), kill);
         let error = result.unwrap_err();
         assert_eq!((error.executed(), shop.far.runs()), (Executed::Unknown, 1), "{error:#}");
-        assert!(matches!(error, CallError::Disconnected(_)), "{error:#}");
+        assert_matches!(error, CallError::Disconnected(_), "{error:#}");
         let attempt = error.attempts()[0].to_string();
         assert!(attempt.contains(" → hq") && attempt.contains(place), "{attempt}");
     }
@@ -145,7 +146,7 @@ async fn call_waits_for_a_withdrawn_service_only_while_its_providers_are_unrespo
         offered(&shop.till, "Stock@hq", 0).await;
         let call = shop.stock.take(0, false).timeout(600 * SECOND);
         let error = tokio::time::timeout(30 * SECOND, call).await.unwrap().unwrap_err();
-        assert!(matches!(error, CallError::NoProvider(_)), "{error:#}");
+        assert_matches!(error, CallError::NoProvider(_), "{error:#}");
     }
 }
 

@@ -1,5 +1,6 @@
 //! A heavy or stalled user of a bridge beside a healthy one in the same cluster.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -139,7 +140,7 @@ async fn streams_leave_bandwidth_for_calls_and_events() {
 async fn large_reply_gets_only_its_own_method_rejected() {
     assert_unaffected_by(async |_, files| {
         files.read(10 * RATE).await.unwrap();
-        assert!(matches!(files.read(1).await, Err(CallError::Overloaded { .. })));
+        assert_matches!(files.read(1).await, Err(CallError::Overloaded { .. }));
     })
     .await;
 }
@@ -181,7 +182,7 @@ async fn hung_method_leaves_slots_of_its_caller_for_other_methods() {
     }
     sleep(2 * SECOND).await;
     let result = files.hang().await;
-    assert!(matches!(result, Err(CallError::Overloaded { .. })), "{result:?}");
+    assert_matches!(result, Err(CallError::Overloaded { .. }));
     files.ping().await.unwrap();
 }
 
@@ -342,7 +343,7 @@ async fn without_overload_protection_one_method_gets_the_whole_quota() {
 
     sleep(SECOND).await;
     files.read(10 * RATE).await.unwrap();
-    assert!(matches!(files.ping().await, Err(CallError::Overloaded { .. })));
+    assert_matches!(files.ping().await, Err(CallError::Overloaded { .. }));
 }
 
 #[tokio::test(start_paused = true)]

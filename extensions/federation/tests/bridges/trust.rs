@@ -1,5 +1,6 @@
 //! What may cross a bridge, caller identity, quotas and hop limits.
 
+use std::assert_matches;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
@@ -37,8 +38,8 @@ async fn service_can_be_neither_listed_nor_called_unless_both_sides_name_it() {
     offered(hq.inner(), "Payroll", 1).await;
     offered(shop.outer(), "Stock@hq", 1).await;
     assert_eq!(shop.outer().cluster().services(), ["Stock@hq", "nebula.bridge"]);
-    assert!(matches!(PayrollClient::new(&till).total().await, Err(CallError::NoProvider(_))));
-    assert!(matches!(StockClient::new(&till).left(0).await, Err(CallError::NoProvider(_))));
+    assert_matches!(PayrollClient::new(&till).total().await, Err(CallError::NoProvider(_)));
+    assert_matches!(StockClient::new(&till).left(0).await, Err(CallError::NoProvider(_)));
     assert_eq!(till.cluster().services(), ["nebula.bridge"]);
 
     // Simulates a bridge that sends calls without a directory lookup.
@@ -110,7 +111,7 @@ async fn call_does_not_cross_when_another_import_has_its_id() {
     shop.shop_bridges[0].inner().mesh().serve(offer.metadata(CLUSTERS_METADATA, "hq")).unwrap();
     offered(&shop.till, "Other@hq", 1).await;
     let error = shop.till.call_raw("Payroll", "total", serde_json::json!([])).await.unwrap_err();
-    assert!(matches!(error, CallError::NoProvider(_)), "{error:#}");
+    assert_matches!(error, CallError::NoProvider(_), "{error:#}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -142,7 +143,7 @@ async fn quota_rejects_or_throttles_only_the_cluster_that_exceeds_it() {
     let others = async {
         until(|| far.runs() == 1).await;
         let refused = clients[0].left(0).await.unwrap_err();
-        assert!(matches!(refused, CallError::Overloaded { .. }), "{refused}");
+        assert_matches!(refused, CallError::Overloaded { .. }, "{refused}");
         clients[1].left(0).await.unwrap();
     };
     tokio::join!(clients[0].left(1000), others).0.unwrap();
@@ -219,6 +220,6 @@ async fn import_is_not_exported_again_when_three_clusters_name_it_both_ways() {
     node.shutdown().await.unwrap();
     for till in &tills {
         until(|| till.cluster().services() == ["nebula.bridge"]).await;
-        assert!(matches!(StockClient::new(till).left(0).await, Err(CallError::NoProvider(_))));
+        assert_matches!(StockClient::new(till).left(0).await, Err(CallError::NoProvider(_)));
     }
 }

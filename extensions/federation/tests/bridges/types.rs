@@ -1,5 +1,7 @@
 //! Callers and callees whose types differ. The bridges know none of the types.
 
+use std::assert_matches;
+
 use futures_util::future::join_all;
 use nebula::prelude::*;
 use serde_json::json;
@@ -57,7 +59,7 @@ async fn call_crosses_with_compatible_types_and_is_rejected_otherwise() {
     assert_eq!(as_old.find("tea".into()).await.unwrap().cents, 7);
     assert_eq!(as_new.find("tea".into()).await.unwrap().tax, Some(1));
     let error = other::PricesClient::new(&till).find("tea".into()).await.unwrap_err();
-    assert!(matches!(error, CallError::Incompatible { .. }), "{error}");
+    assert_matches!(error, CallError::Incompatible { .. }, "{error}");
     assert_eq!(error.executed(), Executed::No);
 
     // The remote cluster is halfway through an upgrade.

@@ -188,6 +188,8 @@ impl Fanout {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::scope::Keys;
 
@@ -215,7 +217,7 @@ mod tests {
         }
         let small = std::iter::from_fn(|| fanout.read(&mut cursors[0])).map(|(message, _)| message);
         assert_eq!(Vec::from_iter(small), vec![Message::Event("1".into()); 15]);
-        assert!(matches!(fanout.read(&mut cursors[1]), Some((Message::Missed(Some(_)), _))));
+        assert_matches!(fanout.read(&mut cursors[1]), Some((Message::Missed(Some(_)), _)));
 
         drop(cursors);
         let now = Instant::now();

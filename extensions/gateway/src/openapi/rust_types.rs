@@ -80,7 +80,7 @@ fn parse(ty: &str) -> (&str, Vec<&str>) {
         None => (ty, ""),
     };
     let name = path.rsplit("::").next().unwrap_or(path).trim();
-    (name.strip_prefix("impl ").unwrap_or(name), split(arguments))
+    (name.trim_prefix("impl "), split(arguments))
 }
 
 /// The width of an integer type.

@@ -52,7 +52,7 @@ fn read<T: PemObject>(parameter: &str, path: &Path) -> Result<Vec<T>, String> {
     let read_error =
         |reason: String| format!("cannot read `{parameter}` {}: {reason}", path.display());
     let bytes = std::fs::read(path).map_err(|error| read_error(error.to_string()))?;
-    let text = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes);
+    let text = bytes.trim_prefix("\u{feff}".as_bytes());
     match T::pem_slice_iter(text).collect::<Result<Vec<T>, _>>() {
         Ok(items) if items.is_empty() => Err(read_error("expected an unencrypted PEM file".into())),
         items => items.map_err(|error| read_error(error.to_string())),

@@ -94,7 +94,7 @@ fn parse_url(url: &str) -> Result<Parameters, String> {
         let (host, port) = match address.strip_prefix('[') {
             Some(address) => {
                 let (host, rest) = address.split_once(']').ok_or_else(malformed)?;
-                (host, rest.strip_prefix(':').unwrap_or(rest))
+                (host, rest.trim_prefix(':'))
             }
             None => address.split_once(':').unwrap_or((address, "")),
         };

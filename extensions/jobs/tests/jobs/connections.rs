@@ -1,5 +1,6 @@
 //! Connection limits, poolers, certificates, passwords and slow links.
 
+use std::assert_matches;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -160,7 +161,7 @@ async fn new_connection_uses_the_current_password_of_the_callback_or_the_file() 
     }
     let failed =
         Jobs::connect(&site.node, &url).password(|| async { Err("vault is sealed") }).await;
-    assert!(matches!(&failed, Err(JobsError::Unreachable(why)) if why.contains("sealed")));
+    assert_matches!(&failed, Err(JobsError::Unreachable(why)) if why.contains("sealed"));
 }
 
 #[tokio::test]

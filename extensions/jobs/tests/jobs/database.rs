@@ -1,5 +1,6 @@
 //! A database that is new, stopped, full, restored, or behind TLS.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -64,10 +65,7 @@ async fn database_is_rejected_when_its_encoding_is_not_utf8() {
     let server = shared_server();
     server.sql("postgres", "create database latin encoding 'LATIN1' template template0");
     let refused = Jobs::connect(&site.node, server.url("latin")).await;
-    assert!(
-        matches!(&refused, Err(JobsError::Invalid(why)) if why.contains("UTF8")),
-        "{refused:?}"
-    );
+    assert_matches!(&refused, Err(JobsError::Invalid(why)) if why.contains("UTF8"));
 }
 
 #[tokio::test]
@@ -85,7 +83,7 @@ async fn add_fails_and_results_are_stored_later_when_the_database_is_stopped() {
     // The first attempt may still use the old connection.
     assert!(site.add("lost").await.is_err());
     let error = site.add("lost").await;
-    assert!(matches!(error, Err(JobsError::Unreachable(_))), "{error:?}");
+    assert_matches!(error, Err(JobsError::Unreachable(_)));
     assert!(Jobs::connect(&site.node, &site.url).await.is_err());
 
     server.start();
@@ -113,7 +111,7 @@ async fn add_fails_and_nothing_is_lost_when_the_database_is_full() {
             Err(error) => break error,
         }
     };
-    assert!(matches!(error, JobsError::Refused { .. }), "{error:?}");
+    assert_matches!(error, JobsError::Refused { .. });
     assert!(error.to_string().contains("could not extend file"), "{error}");
 
     site.jobs.run().await.unwrap();
@@ -203,7 +201,7 @@ async fn connections_are_encrypted_when_a_connector_is_given() {
     let site = TestQueue::at(server.url("postgres"), |jobs| jobs).await;
     let connect = || Jobs::connect(&site.node, &url);
     let refused = connect().tls(connector(None)).await;
-    assert!(matches!(refused, Err(JobsError::Unreachable(_))), "{refused:?}");
+    assert_matches!(refused, Err(JobsError::Unreachable(_)));
     let certificate = std::fs::read(server.home().join("server.der")).unwrap();
     let jobs = connect().tls(connector(Some(certificate))).await.unwrap();
     jobs.run().await.unwrap();

@@ -1,5 +1,7 @@
 //! Which table a connection means, copies of its schema, and roles with few privileges.
 
+use std::assert_matches;
+
 use nebula_jobs::tables::JobTablesClient;
 use nebula_jobs::{Jobs, JobsError, migration_sql};
 
@@ -37,7 +39,7 @@ async fn queue_uses_the_first_or_the_named_schema_whatever_the_path_of_a_transac
     sql(r#"alter schema "O'dd @ $1 ""name""" rename to renamed"#);
     assert_works(&TestQueue::at(url(), |jobs| jobs.schema("renamed")).await).await;
     let missing = Jobs::connect(&production.node, url()).schema("missing").await;
-    assert!(matches!(missing, Err(JobsError::Invalid(_))), "{missing:?}");
+    assert_matches!(missing, Err(JobsError::Invalid(_)));
 }
 
 #[tokio::test]

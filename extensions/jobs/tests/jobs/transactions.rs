@@ -1,6 +1,8 @@
 //! Jobs enqueued in application transactions. The runners do not poll, so they must be notified of
 //! each commit.
 
+use std::assert_matches;
+
 use nebula_jobs::{Jobs, JobsError};
 use sqlx::Connection as _;
 
@@ -33,10 +35,7 @@ async fn job_runs_at_the_commit_and_never_after_a_rollback_of_tokio_postgres() {
 
     let reading = db.build_transaction().read_only(true).start().await.unwrap();
     let refused = site.add("refused").within(&reading).await;
-    assert!(
-        matches!(&refused, Err(JobsError::Refused { code, .. }) if code == "25006"),
-        "{refused:?}"
-    );
+    assert_matches!(&refused, Err(JobsError::Refused { code, .. }) if code == "25006");
 }
 
 #[tokio::test]
@@ -59,10 +58,7 @@ async fn job_runs_at_the_commit_and_never_after_a_rollback_of_sqlx() {
 
     let mut reading = db.begin_with("begin read only").await.unwrap();
     let refused = site.add("refused").within(&mut reading).await;
-    assert!(
-        matches!(&refused, Err(JobsError::Refused { code, .. }) if code == "25006"),
-        "{refused:?}"
-    );
+    assert_matches!(&refused, Err(JobsError::Refused { code, .. }) if code == "25006");
 }
 
 #[tokio::test]

@@ -1,5 +1,6 @@
 //! Compaction, and recovery after crashes and corruption.
 
+use std::assert_matches;
 use std::fs;
 
 use super::format::{HEADER_BYTES, MAGIC, encode_record, recover};
@@ -129,7 +130,7 @@ fn corrupt_file_is_left_unchanged() {
     let (file, _) = written(20);
     for damaged in [&file[..file.len() - 1], &file[1..], &[]] {
         fs::write(&path, damaged).unwrap();
-        assert!(matches!(Journal::open(&path), Err(OpenError::Corrupt(_))));
+        assert_matches!(Journal::open(&path), Err(OpenError::Corrupt(_)));
         assert_eq!(fs::read(&path).unwrap(), damaged);
     }
 }
@@ -226,5 +227,5 @@ fn journal_cannot_be_opened_twice() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("votes");
     let _journal = Journal::open(&path).unwrap();
-    assert!(matches!(Journal::open(&path), Err(OpenError::Io(_))));
+    assert_matches!(Journal::open(&path), Err(OpenError::Io(_)));
 }

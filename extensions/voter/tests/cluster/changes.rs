@@ -1,5 +1,6 @@
 //! Raft membership changes, in virtual time. A change applies completely or not at all.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use crate::fixture::{FIVE, NAMES, SECOND, leader_of, run, start_voters};
@@ -50,7 +51,7 @@ fn membership_is_unchanged_when_a_new_voter_is_unavailable() {
             }
             let began = Instant::now();
             let refused = first.1.set_voters(NAMES).await.unwrap_err();
-            assert!(matches!(refused, VoterError::NotChanged(_)), "{refused}");
+            assert_matches!(refused, VoterError::NotChanged(_), "{refused}");
             assert!(began.elapsed() < 60 * SECOND, "{:?}", began.elapsed());
             assert_eq!(first.1.voters(), ["db-1"]);
             grants_locks(&web).await;
@@ -249,10 +250,8 @@ fn change_without_a_live_majority_of_the_new_voters_is_rejected() {
             let new = [NAMES[down], if adds { "db-4" } else { NAMES[kept] }];
             let error = voters[leader].1.set_voters(new).await.unwrap_err();
             let expected = format!("no majority without {}", NAMES[down]);
-            assert!(
-                matches!(&error, VoterError::NotChanged(why) if why.contains(&expected)),
-                "{error}"
-            );
+            assert_matches!(&error, VoterError::NotChanged(why) if why.contains(&expected),
+                "{error}");
             sleep(6 * SECOND).await;
             assert!(lock.is_held() && voters[leader].1.leads());
             assert_eq!(voters_of_leader(&voters), NAMES);
@@ -279,7 +278,7 @@ fn stuck_change_names_the_missing_voter_and_is_recovered() {
             sleep(ms(1)).await;
         }
         cluster.kill(&third);
-        assert!(matches!(change.await.unwrap(), Err(VoterError::Unconfirmed(_))));
+        assert_matches!(change.await.unwrap(), Err(VoterError::Unconfirmed(_)));
         let error = second.lock("invoices").await.unwrap_err().to_string();
         assert!(error.contains("2 of 2 voters") && error.contains("cannot reach db-3"), "{error}");
         let status = Voters::of(&node).status().await;

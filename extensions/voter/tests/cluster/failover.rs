@@ -1,5 +1,7 @@
 //! The bounds of a failover, and what a partitioned node reports, in virtual time.
 
+use std::assert_matches;
+
 use futures_util::future::join_all;
 use nebula::lock::LockError;
 use nebula::testing::ms;
@@ -73,7 +75,7 @@ fn partitioned_node_reports_that_holders_are_unknown() {
         let change = timeout(30 * SECOND, remote_watch.changed()).await.ok();
         assert_eq!(change, Some(Some(None)));
         let held = web.cluster().held_locks().await;
-        assert!(matches!(held, Err(LockError::Unavailable { .. })), "{held:?}");
+        assert_matches!(held, Err(LockError::Unavailable { .. }));
 
         cluster.heal();
         assert_eq!(local_watch.changed().await, Some(None));

@@ -1,5 +1,7 @@
 //! Clusters with voters of two Raft groups, or with expelled voters, in virtual time.
 
+use std::assert_matches;
+
 use nebula_voter::{VoterError, Voters};
 use tokio::time::sleep;
 
@@ -27,7 +29,7 @@ fn group_yields_only_while_an_older_group_has_a_leader() {
         assert!(status[1..].iter().all(|voter| voter.problem.is_none()), "{status:?}");
         let error = new[0].1.replace(NEW[2], NAMES[old_leader]).await.unwrap_err();
         assert!(error.to_string().contains("another Raft group"), "{error}");
-        assert!(matches!(Voters::of(&web).recover().await, Err(VoterError::NotChanged(_))));
+        assert_matches!(Voters::of(&web).recover().await, Err(VoterError::NotChanged(_)));
 
         cluster.resume(&old[(old_leader + 1) % 3].0);
         while !old.iter().any(|(_, voter)| voter.leads()) {

@@ -1,5 +1,6 @@
 //! Keyed services with `.exclusive()`, in virtual time.
 
+use std::assert_matches;
 use std::sync::Arc;
 
 use futures_util::future::join_all;
@@ -70,7 +71,7 @@ fn partitioned_actor_is_deactivated_before_the_next_is_activated() {
             let work = async {
                 if is_busy {
                     let stopped = near.work().await.unwrap_err();
-                    assert!(matches!(stopped, CallError::Disconnected(_)), "{stopped:#}");
+                    assert_matches!(stopped, CallError::Disconnected(_), "{stopped:#}");
                 }
             };
             let (next, ()) = tokio::join!(account.token().into_future(), work);

@@ -1,5 +1,6 @@
 //! Cluster-wide locks with in-memory Raft voters, in virtual time.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -21,7 +22,7 @@ fn lock_goes_from_one_node_to_the_next_with_a_greater_token() {
         let first = web.lock("invoices").await.unwrap();
         assert!(job.lock("invoices").try_now().await.unwrap().is_none());
         let error = job.lock("invoices").timeout(SECOND).await.unwrap_err();
-        assert!(matches!(&error, LockError::Timeout { holder: Some(node), .. } if node == "web"));
+        assert_matches!(&error, LockError::Timeout { holder: Some(node), .. } if node == "web");
         assert_eq!(job.cluster().leader("invoices").await.unwrap().unwrap().node, "web");
 
         let next = tokio::spawn(async move { job.lock("invoices").await.unwrap() });
@@ -201,7 +202,7 @@ fn request_waits_while_the_node_does_not_reach_any_voter() {
         sleep(60 * SECOND).await;
         let began = Instant::now();
         let error = web.lock("invoices").timeout(5 * SECOND).await.unwrap_err();
-        assert!(matches!(error, LockError::Unavailable { .. }), "{error}");
+        assert_matches!(error, LockError::Unavailable { .. }, "{error}");
         assert!(began.elapsed() >= 5 * SECOND, "{:?}", began.elapsed());
 
         let heal = async {

@@ -1,6 +1,8 @@
 //! Inspecting and repairing the Raft voters from a non-voter node, as an operator does. Runs in
 //! virtual time.
 
+use std::assert_matches;
+
 use nebula::testing::{Cluster, TestNode};
 use nebula_voter::{Voter, VoterError, VoterState, Voters};
 use tokio::time::sleep;
@@ -50,10 +52,8 @@ fn recovery_is_rejected_while_there_is_a_leader() {
         cluster.kill(&voters[0].0);
         sleep(30 * SECOND).await;
         let refused = Voters::of(&web).recover().await.unwrap_err();
-        assert!(
-            matches!(&refused, VoterError::NotChanged(why) if why.contains("is the leader")),
-            "{refused}"
-        );
+        assert_matches!(&refused, VoterError::NotChanged(why) if why.contains("is the leader"),
+            "{refused}");
         assert!(lock.is_held() && states(&web).await.len() == 3);
     });
 }

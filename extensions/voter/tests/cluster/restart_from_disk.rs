@@ -1,5 +1,6 @@
 //! Raft voters with on-disk state, in real time.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use nebula::testing::TestRealm;
@@ -88,7 +89,7 @@ fn voter_with_a_damaged_file_is_repaired_as_its_error_says() {
             damage(&mut bytes);
             std::fs::write(&file, bytes).unwrap();
             let error = voter("db-2").start_on(&node).await.unwrap_err();
-            assert!(matches!(error, VoterError::Storage { .. }), "{error}");
+            assert_matches!(error, VoterError::Storage { .. }, "{error}");
             for remedy in ["delete the file `votes`", "`nebula voters replace db-2 db-2`"] {
                 assert!(error.to_string().contains(remedy), "{error}");
             }

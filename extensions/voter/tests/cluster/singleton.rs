@@ -1,5 +1,6 @@
 //! Singleton services, which run on one node at a time. Tested in virtual time.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use crate::fixture::{SECOND, run, start_voters};
@@ -231,7 +232,7 @@ fn singleton_moves_when_an_operator_deactivates_it() {
         on_a.deactivate("maintenance").await.unwrap();
         on_b.stop().await.unwrap();
         let error = client.runner().timeout(20 * SECOND).await.unwrap_err();
-        assert!(matches!(error, CallError::NoProvider(_)), "{error}");
+        assert_matches!(error, CallError::NoProvider(_), "{error}");
         on_a.activate("done").await.unwrap_err();
         assert_eq!(client.runner().await.unwrap().0, "a");
     });

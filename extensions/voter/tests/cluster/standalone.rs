@@ -1,5 +1,6 @@
 //! Nodes that stop waiting for their seeds form neither a Raft group nor a majority.
 
+use std::assert_matches;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -79,7 +80,7 @@ async fn replicas_that_join_a_standalone_node_have_no_majority_until_they_are_mo
         let replicas = ReplicaClient::new(node);
         replicas.write().wait_for_provider().quorum(at_least(2)).await.unwrap();
         let error = replicas.write().quorum(majority()).await.unwrap_err();
-        assert!(matches!(error, QuorumError::NoTarget(_)), "{}: {error}", node.name());
+        assert_matches!(error, QuorumError::NoTarget(_), "{}: {error}", node.name());
         assert!(error.to_string().contains("most of its seeds"), "{error}");
     }
 

@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use proptest::prelude::*;
 
 use super::*;
@@ -86,7 +88,7 @@ fn record_with_an_altered_byte_is_rejected() {
     for at in 0..sealed.bytes().len() {
         let mut bytes = sealed.bytes().to_vec();
         bytes[at] ^= 1;
-        assert!(matches!(open(bytes), Err(RecordError::Signature { .. })), "byte {at}");
+        assert_matches!(open(bytes), Err(RecordError::Signature { .. }), "byte {at}");
     }
 }
 
@@ -120,7 +122,7 @@ fn record_is_not_decoded_before_its_signature_is_verified() {
     let mut body = record().node.as_bytes().to_vec();
     body.extend_from_slice(&[0xff; 200]);
     let refused = SignedRecord::verify(body.clone().into(), REALM, |_, _, _| false);
-    assert!(matches!(refused, Err(RecordError::Signature { .. })));
+    assert_matches!(refused, Err(RecordError::Signature { .. }));
     assert_eq!(open(signed(body)), Err(RecordError::Malformed));
 }
 
@@ -200,7 +202,7 @@ fn oversized_record_is_rejected_before_signing() {
     large.services[0].methods = vec![large.services[0].methods[0].clone(); 256];
     large.services = vec![large.services[0].clone(); 256];
     let refused = SignedRecord::sign(large, REALM, |_| panic!("oversized record was signed"));
-    assert!(matches!(refused, Err(RecordError::TooLarge { bytes }) if bytes > 1 << 20));
+    assert_matches!(refused, Err(RecordError::TooLarge { bytes }) if bytes > 1 << 20);
 }
 
 #[test]

@@ -355,6 +355,8 @@ impl ConnectionPool {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[tokio::test(start_paused = true)]
@@ -375,9 +377,9 @@ mod tests {
                 pool.dial_done(id, &old)
             }
             let route = pool.route(&id, addr(new_port), now);
-            assert!(matches!(route, PeerRoute::Dialling(_)), "{route:?}");
+            assert_matches!(route, PeerRoute::Dialling(_));
             pool.dial_failed(id, &new, now, 0.5);
-            assert!(matches!(pool.route(&id, addr(new_port), now), PeerRoute::Backoff));
+            assert_matches!(pool.route(&id, addr(new_port), now), PeerRoute::Backoff);
         }
     }
 }

@@ -1,3 +1,4 @@
+use std::assert_matches;
 use std::future::poll_fn;
 use std::io::IoSliceMut;
 use std::net::SocketAddr;
@@ -392,7 +393,7 @@ async fn member_that_joins_and_leaves_between_two_checks_counts_as_met() {
     alone.0.members.on_membership(MembershipOutput::Down(other));
     alone.0.core.cluster.publish();
     assert_eq!(alone.view().nodes().len(), 1);
-    assert!(matches!(events.try_recv(), Ok(crate::MemberEvent::Up(id)) if id == other.id));
+    assert_matches!(events.try_recv(), Ok(crate::MemberEvent::Up(id)) if id == other.id);
     let met = timeout(10_000 * MS, joining.wait_for(|joining| joining.met)).await;
     assert!(met.is_ok());
 }

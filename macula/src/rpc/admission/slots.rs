@@ -4,6 +4,7 @@
 //! each. The lock is taken only while calls are queued. A released slot goes to the head of the
 //! queue, so calls get slots in arrival order.
 
+use std::mem::DropGuard;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 
@@ -13,7 +14,6 @@ use tokio::sync::{Notify, oneshot};
 use super::fair_queue::{EvictionScope, FairQueue};
 use super::flow::Flow;
 use crate::sync::Mutex;
-use crate::util::on_drop::OnDrop;
 
 /// Layout of the packed counters: running calls, queued calls, and the low bits of the total number
 /// of acquisitions.
@@ -181,7 +181,7 @@ impl<T> CallSlots<T> {
     /// Waits until no call holds a slot or waits for one.
     pub(super) async fn idle(&self) {
         self.idle_waiters.fetch_add(1, SeqCst);
-        let _waiter_guard = OnDrop::new(|| _ = self.idle_waiters.fetch_sub(1, SeqCst));
+        let _waiter_guard = DropGuard::new((), |()| _ = self.idle_waiters.fetch_sub(1, SeqCst));
         loop {
             let mut free = std::pin::pin!(self.idle.notified());
             free.as_mut().enable();

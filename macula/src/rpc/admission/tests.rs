@@ -2,6 +2,7 @@ mod adaptive;
 mod fairness;
 mod waits;
 
+use std::assert_matches;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::SeqCst;
 
@@ -32,7 +33,7 @@ async fn gate_admits_then_queues_fifo_then_rejects() {
     let running = admitted(&gate);
     let (mut first, mut second) = (queued(&gate), queued(&gate));
     assert!(poll!(&mut first).is_pending() && poll!(&mut second).is_pending());
-    assert!(matches!(gate.enter(), Entry::Refused { .. }));
+    assert_matches!(gate.enter(), Entry::Refused { .. });
     assert_eq!((gate.running(), gate.queued()), (1, 2));
     drop(running);
     assert!(poll!(&mut second).is_pending());
@@ -61,7 +62,7 @@ async fn gate_frees_the_queue_entry_when_its_future_is_dropped() {
 async fn queued_after(gate: &Arc<Gate>, waiting: &mut BoxFuture<'static, Permit>) -> Entry {
     assert!(poll!(waiting).is_pending());
     let entry = gate.enter();
-    assert!(matches!(entry, Entry::Refused { .. }));
+    assert_matches!(entry, Entry::Refused { .. });
     entry
 }
 
@@ -91,7 +92,7 @@ async fn nested_gates_admit_a_call_when_both_have_a_free_slot() {
     let mut third = queued(&find);
     assert!(poll!(&mut third).is_pending());
     assert_eq!((service.queued(), find.queued()), (1, 0));
-    assert!(matches!(service.enter(), Entry::Refused { .. }));
+    assert_matches!(service.enter(), Entry::Refused { .. });
     // `put` is full: its next call queues there, and then for the service regardless of its bound.
     let mut fourth = queued(&put);
     assert!(poll!(&mut fourth).is_pending());
@@ -125,7 +126,7 @@ async fn nested_gates_free_all_slots_when_waiting_calls_leave() {
     let within = Gate::within(&full, 1, 0);
     let last = admitted(&full);
     for _ in 0..3 {
-        assert!(matches!(within.enter(), Entry::Refused { .. }));
+        assert_matches!(within.enter(), Entry::Refused { .. });
     }
     drop((running, last));
     drop((admitted(&method), admitted(&within)));
@@ -214,7 +215,7 @@ async fn gate_counts_are_exact_when_threads_enter_and_leave_concurrently() {
         assert_eq!((gate.running(), gate.queued()), (0, 0));
     }
     let all: Vec<_> = (0..MOST).map(|_| admitted(&service)).collect();
-    assert!(matches!(service.enter(), Entry::Queued(_)));
+    assert_matches!(service.enter(), Entry::Queued(_));
     drop(all);
 }
 

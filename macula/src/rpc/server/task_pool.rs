@@ -27,6 +27,7 @@
 use std::collections::VecDeque;
 use std::fmt;
 use std::future::poll_fn;
+use std::mem::DropGuard;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -41,7 +42,6 @@ use tokio::time::{Instant, Sleep, sleep};
 use super::call::task::TaskCall;
 use crate::io::CallSpawner;
 use crate::sync::Mutex;
-use crate::util::on_drop::OnDrop;
 
 /// The longest time for which a task stays idle before it exits.
 const KEEP_ALIVE: Duration = Duration::from_millis(100);
@@ -183,7 +183,7 @@ impl TaskPool {
         call.control.wake_on_cancel(&waker);
 
         let mailbox = Arc::new(Mailbox { waker, state: Mutex::new(TaskState::Woken) });
-        let _exit = OnDrop::new(|| self.on_exit(&mailbox));
+        let _exit = DropGuard::new((), |()| self.on_exit(&mailbox));
         let mut timer = pin!(sleep(KEEP_ALIVE));
 
         loop {

@@ -5,6 +5,7 @@
 
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
+use std::mem::DropGuard;
 use std::ops::Range;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
@@ -17,7 +18,6 @@ use super::{LinkHandler, PeerLink, ProtocolViolation};
 use crate::limits::BODY_SLOTS;
 use crate::transport::lane::LaneClosed;
 use crate::transport::socket::SocketReader;
-use crate::util::on_drop::OnDrop;
 use crate::wire::{FrameDecoder, LinkMessage, Message, WireError, put_frame};
 
 /// Limit on the capacity reserved for a frame, as a multiple of the bytes received so far.
@@ -134,9 +134,10 @@ impl PeerLink {
         let chunks = message.into_chunks(tail);
         let dequeued = self.lane.with_bulk(|bulk| bulk.push_frame(chunks))?;
         // The writer may have taken the last fragment since this future was last polled.
-        let cancel = OnDrop::new(|| _ = request.map(|id| self.lane.push(&Message::Cancel { id })));
+        let cancel =
+            DropGuard::new((), |()| _ = request.map(|id| self.lane.push(&Message::Cancel { id })));
         let dequeued = dequeued.await;
-        cancel.disarm();
+        DropGuard::dismiss(cancel);
         dequeued.map_err(|_| LaneClosed)
     }
 
@@ -237,7 +238,8 @@ impl PeerLink {
             return Ok(());
         }
         // A request is counted as running before it stops being counted as arriving.
-        let _in_flight = OnDrop::new(|| _ = self.incoming_bodies.fetch_sub(1, Ordering::SeqCst));
+        let _in_flight =
+            DropGuard::new((), |()| _ = self.incoming_bodies.fetch_sub(1, Ordering::SeqCst));
         match frame.content {
             Some(content) => {
                 self.dispatch(Message::decode(content.into())?, handler, &mut Instant::now())

@@ -8,6 +8,7 @@
 //! which sets it apart from a large message, but only its opener writes. Its first message names
 //! the call.
 
+use std::mem::DropGuard;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -24,7 +25,6 @@ use super::{LinkHandler, PeerLink, ProtocolViolation};
 use crate::limits;
 use crate::transport::CLOSE_DONE;
 use crate::transport::items::IncomingStream;
-use crate::util::on_drop::OnDrop;
 use crate::wire::{FrameDecoder, ItemStreamId, Message};
 
 /// The size in bytes of a large message's head: its length, kind and id.
@@ -133,7 +133,8 @@ impl PeerLink {
         handler: &R,
     ) -> Result<(), ProtocolViolation> {
         self.incoming_bodies.fetch_add(1, Ordering::SeqCst);
-        let _in_flight = OnDrop::new(|| _ = self.incoming_bodies.fetch_sub(1, Ordering::SeqCst));
+        let _in_flight =
+            DropGuard::new((), |()| _ = self.incoming_bodies.fetch_sub(1, Ordering::SeqCst));
 
         let mut frames = FrameDecoder::new(handler.max_frame());
         loop {

@@ -41,7 +41,7 @@ pub(super) async fn connect(
     id: TunnelId,
 ) -> io::Result<Box<dyn ByteStream>> {
     // Some ingresses compare the `Host` header with their routes literally.
-    let authority = authority.strip_suffix(":443").unwrap_or(authority);
+    let authority = authority.trim_suffix(":443");
     let uri = format!("wss://{authority}{}", http::PATH).parse().map_err(io::Error::other)?;
     let request =
         ClientRequestBuilder::new(uri).with_header(TUNNEL_ID_HEADER, format!("{:032x}", id.0));

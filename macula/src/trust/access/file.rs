@@ -144,7 +144,7 @@ impl Source {
             "omit the version, because rules apply to all versions"
         } else if text.starts_with("nebula.") || text.starts_with("event:") {
             "it is built in; use `events`, `admins`, `voters`, `job_runners` or `bridges`"
-        } else if text.is_empty() || text.strip_suffix('*').unwrap_or(text).contains(is_forbidden) {
+        } else if text.is_empty() || text.trim_suffix('*').contains(is_forbidden) {
             "it must not be empty or contain whitespace or `/`, and may have `*` only at its end"
         } else {
             return Ok(text);

@@ -152,6 +152,8 @@ fn resembled(name: &str, known: &[&str]) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::super::file::parse;
     use super::*;
     use crate::directory::MethodRecord;
@@ -187,7 +189,7 @@ mod tests {
             ("'allow @web-*', 'deny @web-1'", "never applies"),
         ] {
             let [certain, _] = flaws(&format!("[services.Orders]\ncall = [{rules}]"));
-            assert!(matches!(&certain[..], [flaw] if flaw.contains(expected)), "{certain:?}");
+            assert_matches!(&certain[..], [flaw] if flaw.contains(expected), "{certain:?}");
         }
     }
 
@@ -208,7 +210,7 @@ mod tests {
         ] {
             let [certain, found] = flaws(table);
             assert!(certain.is_empty(), "{certain:?}");
-            assert!(matches!(&found[..], [flaw] if flaw.contains(expected)), "{found:?}");
+            assert_matches!(&found[..], [flaw] if flaw.contains(expected), "{found:?}");
         }
     }
 

@@ -221,7 +221,7 @@ impl FromStr for Rule {
 
 /// Whether a string is a valid name, optionally with a trailing `*`.
 fn is_pattern(text: &str) -> bool {
-    let name = text.strip_suffix('*').unwrap_or(text);
+    let name = text.trim_suffix('*');
     let is_forbidden =
         |c: char| c.is_whitespace() || c.is_control() || matches!(c, '*' | ':' | ',' | '#' | '&');
     !text.is_empty() && !name.contains(is_forbidden)

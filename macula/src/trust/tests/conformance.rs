@@ -1,5 +1,6 @@
 //! The X509-SVID rules, and what may be in `ca.crt`.
 
+use std::assert_matches;
 use std::fs;
 use std::path::Path;
 use std::time::SystemTime;
@@ -32,7 +33,7 @@ fn append(path: &Path, text: &str) {
 #[track_caller]
 fn assert_warning(dir: &Path, expected: &str) {
     let warnings = CertFolder::read(dir, now()).unwrap().warnings(now());
-    assert!(matches!(&warnings[..], [only] if only.contains(expected)), "{expected}: {warnings:?}");
+    assert_matches!(&warnings[..], [only] if only.contains(expected), "{expected}: {warnings:?}");
     assert_eq!(Certificate::inspect(dir).unwrap().1, warnings);
 }
 
@@ -115,7 +116,7 @@ fn strict_rules_reject_a_nonconforming_admin_but_keep_its_revocations() {
     ca.issue(dir.path(), "shop/member/db");
     let strict = read_strictly(dir.path()).unwrap().verifier;
     let error = strict.verify(&credential(&admin), NODE, now()).unwrap_err();
-    assert!(matches!(error, CertificateError::Nonconforming { .. }));
+    assert_matches!(error, CertificateError::Nonconforming { .. });
     assert_eq!(strict.recheck(&admin.certificate, now()), Err(error));
     Entry::verify(&Entry::sign(&admin, "till", now()).unwrap().bytes, &strict).unwrap();
 }

@@ -1,5 +1,7 @@
 //! Which proofs of a peer are accepted, at admission and after changes.
 
+use std::assert_matches;
+
 use bytes::Bytes;
 use test_support::TestCa;
 
@@ -66,7 +68,7 @@ fn peer_is_trusted_only_while_its_certificate_and_its_ca_are_valid() {
     assert_eq!(check(&policy, &mut peer), Ok(()));
     assert!(peer.is_leaf());
     let expired = policy.check_peer(&mut peer, |_| Ok(()), YEAR_2100);
-    assert!(matches!(expired, Err(ProofError::Certificate(CertificateError::Expired { .. }))));
+    assert_matches!(expired, Err(ProofError::Certificate(CertificateError::Expired { .. })));
 
     policy.set_certs(issued(&TestCa::new(), "shop/member/db"), LOCAL).unwrap();
     policy.version += 1;

@@ -1,5 +1,7 @@
 //! What replicas of the revocation set request from each other.
 
+use std::assert_matches;
+
 use test_support::{TestCa, write_private};
 
 use super::{issued, now};
@@ -70,7 +72,7 @@ fn key_is_revoked_whenever_its_certificate_was_issued() {
     let (admin, ca) = (admin(), TestCa::new());
     let [lost, renewed] = [(); 2].map(|()| issued(&ca, "shop/member/web-").certificate);
     let set = revoke(&admin, &[(&lost.key, 1)]);
-    assert!(matches!(set.check(&lost), Err(CertificateError::KeyRevoked { .. })));
+    assert_matches!(set.check(&lost), Err(CertificateError::KeyRevoked { .. }));
     assert_eq!(set.check(&renewed), Ok(()));
 }
 

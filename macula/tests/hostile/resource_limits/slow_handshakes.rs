@@ -1,5 +1,6 @@
 //! Many concurrent slow handshakes.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -106,11 +107,8 @@ async fn slow_unauthenticated_peers_are_disconnected_in_time_and_delay_no_member
         timeout(PATIENCE, dawdlers.join_next()).await.expect("a peer is still connected")
     {
         let (took, end) = ended.unwrap();
-        assert!(
-            matches!(&end, ConnectionError::ApplicationClosed(close)
-            if close.error_code == 1_u32.into() && close.reason.is_empty()),
-            "{end:?}"
-        );
+        assert_matches!(&end, ConnectionError::ApplicationClosed(close)
+            if close.error_code == 1_u32.into() && close.reason.is_empty());
         assert!(took < 2 * ADMISSION_TIMEOUT, "{took:?}");
         ends += 1;
     }

@@ -3,6 +3,7 @@
 mod filtered;
 mod tcp;
 
+use std::assert_matches;
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -217,7 +218,7 @@ async fn hole_punching_is_rare_while_idle_and_prompt_after_calls() {
         sleep(5 * SECOND).await;
         world.network.heal();
         sleep(100 * SECOND).await;
-        assert!(matches!(a.path(&b.id()), Some(PeerPath::Relayed(_))));
+        assert_matches!(a.path(&b.id()), Some(PeerPath::Relayed(_)));
         if makes_calls {
             call_for(7 * SECOND, &a, &b).await;
         } else {

@@ -1,5 +1,7 @@
 //! The choice between UDP and TCP.
 
+use std::assert_matches;
+
 use macula::StartError;
 
 use super::*;
@@ -337,6 +339,6 @@ async fn relay_does_not_start_when_its_tcp_port_is_taken() {
     let port = taken.local_addr().unwrap();
     let relay = Mesh::builder("relay").cookie(Cookie::generate()).local_discovery(false);
     let error = relay.seeds_from_env(false).relay_tcp(port).start().await.unwrap_err();
-    assert!(matches!(error, StartError::BindTcp { .. }), "{error:?}");
+    assert_matches!(error, StartError::BindTcp { .. });
     assert!(error.to_string().contains(&format!("{port} for TCP")), "{error}");
 }

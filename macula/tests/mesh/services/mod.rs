@@ -9,6 +9,7 @@ mod streams;
 mod task_reuse;
 mod vectored;
 
+use std::assert_matches;
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -172,7 +173,7 @@ async fn invalid_service_is_rejected_and_changes_nothing() {
     for advertised in [true, false] {
         let large = |n| large(n).advertised(advertised);
         let refused = (1..9).find_map(|n| server.serve(large(n)).err()).unwrap();
-        assert!(matches!(refused, ServeError::Record(_)), "{refused}");
+        assert_matches!(refused, ServeError::Record(_), "{refused}");
         for n in 1..3 {
             server.set_advertised(&format!("large-{n}"), true).unwrap();
         }

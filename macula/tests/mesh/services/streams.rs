@@ -1,5 +1,6 @@
 //! Streaming calls: server streaming, client streaming and bidirectional.
 
+use std::assert_matches;
 use std::convert::Infallible;
 use std::future::poll_fn;
 
@@ -166,7 +167,7 @@ async fn reply_items_are_followed_by_the_reason_when_the_handler_panics() {
         assert_eq!(receive(&mut reply).await.unwrap().unwrap(), item(n, 2000));
     }
     let failure = receive(&mut reply).await.unwrap_err();
-    assert!(matches!(&failure, RpcError::Panicked(why) if why.contains("on purpose")), "{failure}");
+    assert_matches!(&failure, RpcError::Panicked(why) if why.contains("on purpose"), "{failure}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -336,7 +337,7 @@ async fn streams_on_a_link_end_like_those_on_quic() {
             }
             match receive(&mut reply).await {
                 Ok(None) => assert_eq!(method, SEND),
-                end => assert!(matches!(end, Err(RpcError::Panicked(_))), "{end:?}"),
+                end => assert_matches!(end, Err(RpcError::Panicked(_))),
             }
         }
     }

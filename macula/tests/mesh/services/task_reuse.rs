@@ -1,5 +1,6 @@
 //! Handlers that continue in the idle task of an earlier call.
 
+use std::assert_matches;
 use std::task::{Context, Poll, Waker};
 
 use futures_util::future::join_all;
@@ -82,7 +83,7 @@ impl Pair {
 async fn sequential_calls_share_a_task_even_after_a_panic() {
     let pair = Pair::start().await;
     let task = pair.call("sleep").await.unwrap();
-    assert!(matches!(pair.call("panic").await, Err(RpcError::Panicked(_))));
+    assert_matches!(pair.call("panic").await, Err(RpcError::Panicked(_)));
     assert_eq!(pair.call("sleep").await.unwrap(), task);
 }
 

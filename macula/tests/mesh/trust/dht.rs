@@ -1,5 +1,7 @@
 //! Who may use the DHT.
 
+use std::assert_matches;
+
 use macula::dht::DhtError;
 use macula::rpc::{Request, RpcError};
 
@@ -21,5 +23,5 @@ async fn leaf_can_neither_publish_nor_look_up() {
     let method = nebula_util::fnv::method_id("nebula.dht", "request");
     let get_own = Request { key: *b"table-v1", ..request(method, "\x02\x01k") };
     assert!(admin.call_to(member.id(), get_own.clone()).await.result.is_ok());
-    assert!(matches!(leaf.call_to(member.id(), get_own).await.result, Err(RpcError::Denied(_))));
+    assert_matches!(leaf.call_to(member.id(), get_own).await.result, Err(RpcError::Denied(_)));
 }

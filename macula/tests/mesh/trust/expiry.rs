@@ -1,5 +1,6 @@
 //! Each certificate of a chain gets its own warning before it expires.
 
+use std::assert_matches;
 use std::time::SystemTime;
 
 use macula::trust::Certificate;
@@ -116,7 +117,7 @@ async fn member_warns_of_an_expiring_root_that_only_its_leaves_use() {
     sleep(RELOAD_TIME).await;
 
     let flaws = ongoing(&member, IncidentKind::CertificateFlawed);
-    assert!(matches!(&flaws[..], [only] if only.contains("`devices` in `ca.crt`")), "{flaws:?}");
+    assert_matches!(&flaws[..], [only] if only.contains("`devices` in `ca.crt`"), "{flaws:?}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,5 +1,6 @@
 //! The fast paths must not change any bytes, values or limits.
 
+use std::assert_matches;
 use std::collections::VecDeque;
 use std::fmt::{self, Debug};
 
@@ -192,7 +193,7 @@ fn list_is_rejected_when_it_differs_from_its_declared_length() {
     for format in FORMATS {
         for actual in [1, 3] {
             let result = write(&List { declared: Some(2), actual }, format, &mut Vec::new());
-            assert!(matches!(result, Err(WriteError::Custom(_))), "{result:?}");
+            assert_matches!(result, Err(WriteError::Custom(_)));
         }
     }
 }

@@ -1,5 +1,7 @@
 //! Tests type shapes, and values that omit fields.
 
+use std::assert_matches;
+
 use super::*;
 
 #[derive(Debug, Default, Deserialize, PartialEq, Serialize)]
@@ -32,7 +34,7 @@ fn value_that_skips_a_field_can_only_be_encoded_with_names() {
     assert_eq!(read::<SkippedOption>(&written(&all, Format::Postcard)), Ok((all, &[][..])));
     let mut out = Vec::new();
     let error = write(&some, Format::Postcard, &mut out).unwrap_err();
-    assert!(matches!(&error, WriteError::NeedsNames(why) if why.contains("`from`")), "{error}");
+    assert_matches!(&error, WriteError::NeedsNames(why) if why.contains("`from`"), "{error}");
     assert_eq!(changed::<_, SkippedOption>(&some), Ok(some));
 }
 
@@ -44,7 +46,7 @@ fn shape_is_found_only_if_values_are_read_as_they_are_written() {
         shape_of::<WriteSkippedField>(),
         shape_of::<Vec<WriteSkippedField>>(),
     ] {
-        assert!(matches!(refused, Err(ShapeError::Asymmetric(_))));
+        assert_matches!(refused, Err(ShapeError::Asymmetric(_)));
     }
     assert!(shape_of::<Kind>().is_ok());
     assert!(shape_of::<Everything>().is_ok());
@@ -75,7 +77,7 @@ fn shape_is_not_found_when_a_tuple_skips_a_field_silently() {
         shape_of::<Vec<TupleWithSkippedField>>(),
         shape_of::<ContainsTuple>(),
     ] {
-        assert!(matches!(refused, Err(ShapeError::Asymmetric(_))), "{refused:?}");
+        assert_matches!(refused, Err(ShapeError::Asymmetric(_)));
     }
 }
 
@@ -114,7 +116,7 @@ fn shape_is_not_found_when_other_fields_are_written_than_read() {
         shape_of::<WrittenBackwards>(),
         shape_of::<Option<WrittenBackwards>>(),
     ] {
-        assert!(matches!(refused, Err(ShapeError::Asymmetric(_))), "{refused:?}");
+        assert_matches!(refused, Err(ShapeError::Asymmetric(_)));
     }
     let price = WrittenBackwards { net: 1, gross: 2 };
     assert_eq!(changed::<_, WrittenBackwards>(&price), Ok(price));

@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use super::*;
 use crate::call::error::attempt::tests::attempt;
 
@@ -244,6 +246,6 @@ fn call_error_of_a_later_release_is_read_as_protocol() {
     use nebula_codec::wire::decode;
 
     let read: CallError = decode(b"\x03new\x03a\nb\x01\x01\0\0\0\0\0", Format::Postcard).unwrap();
-    assert!(matches!(read, CallError::Protocol(_)));
+    assert_matches!(read, CallError::Protocol(_));
     assert_eq!((read.to_string().as_str(), read.executed()), ("a\\nb", Executed::Yes));
 }

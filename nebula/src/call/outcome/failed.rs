@@ -254,6 +254,7 @@ fn no_provider(node: &NodeRef, reason: &str, activation_cause: Option<&str>) -> 
 #[cfg(test)]
 mod tests {
     use std::any::TypeId;
+    use std::assert_matches;
 
     use tokio::time::Instant;
 
@@ -312,7 +313,7 @@ mod tests {
                 "a denial must be reported to the caller"
             );
             let error = error(failure, AttemptLog::default());
-            assert!(matches!(error, CallError::Denied(_)));
+            assert_matches!(error, CallError::Denied(_));
             assert_eq!(error.executed(), Executed::No);
             assert_eq!(error.denial(), status.as_ref());
             assert_eq!(error.attempts()[0].outcome.to_string(), shown);
@@ -331,7 +332,7 @@ mod tests {
             assert!(text.contains("\n  db@h2: unreachable"), "{text}");
             // An earlier attempt may have run, and the error must show that.
             let unknown = error(failure, before(Executed::Unknown));
-            assert!(matches!(unknown, CallError::Disconnected(_)));
+            assert_matches!(unknown, CallError::Disconnected(_));
             assert_eq!(unknown.executed(), Executed::Unknown);
         }
     }

@@ -5,6 +5,7 @@ mod ejection;
 mod load;
 mod race;
 
+use std::assert_matches;
 use std::cell::Cell;
 use std::sync::Arc;
 use std::time::Duration;
@@ -123,7 +124,7 @@ impl Caller {
 
     fn eject(&self, node: usize, outcome: Outcome) {
         assert_eq!(self.call(node, outcome), None);
-        assert!(matches!(self.call(node, outcome), Some(HealthChange::Ejected(..))));
+        assert_matches!(self.call(node, outcome), Some(HealthChange::Ejected(..)));
     }
 
     fn assessed(&self) -> Vec<Candidate> {

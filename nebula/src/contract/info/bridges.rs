@@ -52,7 +52,7 @@ pub fn versions_of(service: &ServiceRecord) -> impl Iterator<Item = &str> {
 
 /// Strips the wildcard: `Stock@*` becomes `Stock`.
 pub(crate) fn without_wildcard(service: &str) -> &str {
-    service.strip_suffix("@*").unwrap_or(service)
+    service.trim_suffix("@*")
 }
 
 /// The wire id of a method in requests to a bridge. A name with `@` already includes its cluster.

@@ -69,6 +69,8 @@ impl Reflection {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -88,6 +90,6 @@ mod tests {
         assert_eq!(Reflection::from_headers(&headers), Ok(None));
 
         headers.insert(REFLECT_HEADER, "source").unwrap();
-        assert!(matches!(Reflection::from_headers(&headers), Err(HandlerError::Malformed(_))));
+        assert_matches!(Reflection::from_headers(&headers), Err(HandlerError::Malformed(_)));
     }
 }

@@ -400,6 +400,7 @@ async fn close_subscriptions(
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::sync::{Barrier, mpsc};
     use std::thread;
     use std::time::Duration;
@@ -456,6 +457,6 @@ mod tests {
             second
         });
         assert_eq!(second, Ok(false), "the second batch should be pending");
-        assert!(matches!(receive(1), Some(Some(BatchReply::Next(2)))));
+        assert_matches!(receive(1), Some(Some(BatchReply::Next(2))));
     }
 }

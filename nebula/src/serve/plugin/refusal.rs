@@ -55,7 +55,7 @@ impl Refusal {
 
     /// The same for a remote loader. The presence of the reply's reason decides, not its wording.
     pub(crate) fn from_reason_header(reason: &str) -> Self {
-        Self::activation_failed(reason.strip_prefix(ACTIVATION_FAILED).unwrap_or(reason))
+        Self::activation_failed(reason.trim_prefix(ACTIVATION_FAILED))
     }
 
     /// The loader's own message, if it has failed.

@@ -4,6 +4,7 @@
 mod model;
 mod threads;
 
+use std::assert_matches;
 use std::sync::{Arc, Mutex};
 
 use super::{Domain, Registry, ValueError};
@@ -166,7 +167,7 @@ fn increment_requires_an_existing_i64_and_rejects_overflow() {
     for (value, by) in [(i64::MAX, 1), (i64::MIN, -1), (-2, i64::MIN)] {
         billing.put("hits", value);
         let error = billing.increment("hits", by).unwrap_err();
-        assert!(matches!(error, ValueError::Overflow { .. }), "{error}");
+        assert_matches!(error, ValueError::Overflow { .. }, "{error}");
         assert!(error.to_string().ends_with(&format!("{value} + {by} overflows `i64`")));
         assert_eq!(billing.get::<i64>("hits").as_deref(), Some(&value));
     }
@@ -184,7 +185,7 @@ fn increment_requires_an_existing_i64_and_rejects_overflow() {
 fn failed_update_changes_nothing() {
     let billing = billing();
     let push = |to: u8| billing.update("list", move |list: &mut Vec<u8>| list.push(to));
-    assert!(matches!(push(1), Err(ValueError::Missing { .. })));
+    assert_matches!(push(1), Err(ValueError::Missing { .. }));
     billing.put("list", vec![7_u8]);
     assert_eq!((push(1), push(2)), (Ok(()), Ok(())));
     assert_eq!(*billing.get::<Vec<u8>>("list").unwrap(), [7, 1, 2]);
@@ -200,7 +201,7 @@ fn failed_update_changes_nothing() {
     assert!(Arc::ptr_eq(&before, &billing.get("list").unwrap()));
 
     let error = billing.update("list", |_: &mut Vec<u16>| unreachable!()).unwrap_err();
-    assert!(matches!(error, ValueError::WrongType { .. }), "{error}");
+    assert_matches!(error, ValueError::WrongType { .. }, "{error}");
     assert!(Arc::ptr_eq(&before, &billing.get("list").unwrap()));
     // Neither failure blocks the next update.
     assert_eq!(push(3), Ok(()));
@@ -242,7 +243,7 @@ fn insert_unique_catches_panics_of_comparisons() {
     let billing = billing();
     assert_eq!(billing.insert_unique("odd", Odd(false)), Ok(true));
     let error = billing.insert_unique("odd", Odd(true)).unwrap_err();
-    assert!(matches!(error, ValueError::Panicked { .. }), "{error}");
+    assert_matches!(error, ValueError::Panicked { .. }, "{error}");
     assert_eq!(billing.insert_unique("odd", Odd(false)), Ok(true));
     assert_eq!(billing.get::<Vec<Odd>>("odd").unwrap().len(), 2);
 }
@@ -266,7 +267,7 @@ fn nested_updates_are_rejected() {
                 let update = domain.update("rate", |_: &mut i64| unreachable!());
                 let insert = domain.insert_unique("list", 1_u8);
                 for error in [update, insert.map(drop), domain.increment("rate", 1).map(drop)] {
-                    assert!(matches!(error, Err(ValueError::Nested { .. })), "{error:?}");
+                    assert_matches!(error, Err(ValueError::Nested { .. }));
                 }
             }
             assert!(!billing.put_new("rate", 5_i64));
@@ -366,7 +367,7 @@ fn destructors_may_read_and_write_the_registry() {
         assert!(billing.update("value", |_: &mut Reentrant| panic!("on purpose")).is_err());
         assert_eq!(gone(), ["inside"]);
         let overtaken = billing.update("value", |_: &mut Reentrant| drop(billing.put("value", ())));
-        assert!(matches!(overtaken, Err(ValueError::Overtaken { .. })));
+        assert_matches!(overtaken, Err(ValueError::Overtaken { .. }));
         assert_eq!(gone(), ["outside"; 2]);
         // The update is superseded by a write, and then panics.
         billing.put("value", reentrant());

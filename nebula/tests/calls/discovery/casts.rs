@@ -1,5 +1,7 @@
 //! Casts (fire-and-forget calls), and calls to all nodes or to no node.
 
+use std::assert_matches;
+
 use nebula::call::CastCounts;
 use nebula::prelude::*;
 use nebula::testing::{Cluster, TestNode};
@@ -82,18 +84,18 @@ async fn cast_fails_when_the_method_cannot_begin() {
     let mut cluster = Cluster::new(1);
     let (db, web, _store) = pair(&mut cluster).await;
     let nobody = DiaryClient::new(&web).write("x".into()).timeout(SECOND).cast().await.unwrap_err();
-    assert!(matches!(nobody, CallError::NoProvider(_)), "{nobody:?}");
+    assert_matches!(nobody, CallError::NoProvider(_));
     let users = UsersClient::new(&db);
     users.alone(1000).cast().await.unwrap();
     let busy = users.alone(1000).no_wait().cast().await.unwrap_err();
-    assert!(matches!(busy, CallError::Overloaded { .. }), "{busy:?}");
+    assert_matches!(busy, CallError::Overloaded { .. });
     let zero = users.slow(1).timeout(ZERO).cast().await.unwrap_err();
-    assert!(matches!(zero, CallError::Deadline(_)), "{zero:?}");
+    assert_matches!(zero, CallError::Deadline(_));
     let huge = UsersClient::new(&web).put(user(1, &"x".repeat(64 << 20))).cast().await.unwrap_err();
-    assert!(matches!(huge, CallError::TooLarge { .. }), "{huge:?}");
+    assert_matches!(huge, CallError::TooLarge { .. });
     db.service("Users").unwrap().pause("night").await.unwrap();
     let paused = users.slow(1).cast().await.unwrap_err();
-    assert!(matches!(paused, CallError::NoProvider(_)), "{paused:?}");
+    assert_matches!(paused, CallError::NoProvider(_));
     for error in [nobody, busy, zero, huge, paused] {
         assert_eq!(error.executed(), Executed::No);
     }
@@ -135,7 +137,7 @@ async fn shutdown_waits_for_casts() {
     assert!(began.elapsed() >= 2 * SECOND, "{:?}", began.elapsed());
     assert_eq!((store.slow_calls(), counts(&web)), ((1, 1), (1, 1, 0)));
     let late = UsersClient::new(&web).slow(1).cast().await.unwrap_err();
-    assert!(matches!(late, CallError::NoProvider(_)), "{late:?}");
+    assert_matches!(late, CallError::NoProvider(_));
     UsersClient::new(&db).slow(2000).cast().await.unwrap();
     cluster.shutdown(&db).await.unwrap();
     assert_eq!((store.slow_calls(), counts(&db)), ((2, 2), (1, 1, 0)));
@@ -201,9 +203,9 @@ async fn calls_to_all_return_every_result_or_an_error_without_targets() {
     let none = users.whoami().pick_many(|_| Vec::new()).all().await.unwrap_err();
     assert!(none.to_string().contains("`Users.whoami`"), "{none}");
     let none = users.whoami().pick(|_| None).await.unwrap_err();
-    assert!(matches!(none, CallError::NoProvider(_)), "CALL-25: {none:?}");
+    assert_matches!(none, CallError::NoProvider(_), "CALL-25: {none:?}");
     let none = users.slow(1).pick(|_| None).cast().await.unwrap_err();
-    assert!(matches!(none, CallError::NoProvider(_)), "{none:?}");
+    assert_matches!(none, CallError::NoProvider(_));
     let diary = DiaryClient::new(&web);
     let none = diary.write("x".into()).timeout(SECOND).await.unwrap_err();
     assert!(none.to_string().contains("`Diary.write`"), "CALL-24: {none}");

@@ -1,5 +1,6 @@
 //! Calls by name, with arguments and results in JSON.
 
+use std::assert_matches;
 use std::future::pending;
 use std::sync::{Arc, Mutex};
 
@@ -52,7 +53,7 @@ async fn calls_by_name_have_arguments_and_results_in_json() {
     cluster.settle().await;
     assert_eq!(db.call_raw("Diary", "write", json!(["x"])).await.unwrap(), json!(1));
     let alone = tool.call_raw("Diary", "write", json!(["x"])).await.unwrap_err();
-    assert!(matches!(alone, CallError::NoProvider(_)), "{alone:?}");
+    assert_matches!(alone, CallError::NoProvider(_));
 }
 
 #[tokio::test(start_paused = true)]
@@ -91,13 +92,13 @@ async fn call_by_name_with_wrong_arguments_or_an_unknown_method_is_rejected() {
             (json!(1), "must be a JSON array"),
         ] {
             let error = raw(node, "find", args.clone()).await.unwrap_err();
-            assert!(matches!(error, CallError::Protocol(_)), "{args}: {error:?}");
+            assert_matches!(error, CallError::Protocol(_), "{args}: {error:?}");
             assert_eq!(error.executed(), Executed::No, "{args}");
             assert!(error.to_string().contains(said), "{args}: {error}");
             assert!(!error.to_string().contains("same release"), "{args}: {error}");
         }
         let some = raw(node, "whoami", json!([1])).await.unwrap_err();
-        assert!(matches!(some, CallError::Protocol(_)), "{some:?}");
+        assert_matches!(some, CallError::Protocol(_));
         for (service, method, meant) in [
             ("Users", "fly", None),
             ("users", "find", Some("`users.find` (did you mean `Users.find`?)")),
@@ -105,7 +106,7 @@ async fn call_by_name_with_wrong_arguments_or_an_unknown_method_is_rejected() {
             ("", "", None),
         ] {
             let nobody = node.call_raw(service, method, json!([])).await.unwrap_err();
-            assert!(matches!(nobody, CallError::NoProvider(_)), "{service}.{method}: {nobody:?}");
+            assert_matches!(nobody, CallError::NoProvider(_), "{service}.{method}: {nobody:?}");
             assert!(nobody.to_string().contains(meant.unwrap_or_default()), "{nobody}");
             assert_eq!(nobody.to_string().contains("did you mean"), meant.is_some(), "{nobody}");
         }
@@ -115,7 +116,7 @@ async fn call_by_name_with_wrong_arguments_or_an_unknown_method_is_rejected() {
     }
     let long = json!([{ "id": 1, "name": "x".repeat(64 << 20) }]);
     let huge = raw(&tool, "put", long).await.unwrap_err();
-    assert!(matches!(huge, CallError::TooLarge { .. }), "{huge:?}");
+    assert_matches!(huge, CallError::TooLarge { .. });
     assert_eq!(store.users(), 0);
 }
 
@@ -129,12 +130,12 @@ async fn call_by_name_times_out() {
         let call = node.call_raw("Users", "slow", json!([60_000])).timeout(2 * SECOND);
         assert!(format!("{call:?}").contains("slow"));
         let late = call.await.unwrap_err();
-        assert!(matches!(late, CallError::Deadline(_)), "{late:?}");
+        assert_matches!(late, CallError::Deadline(_));
         assert!(began.elapsed() < 2 * SECOND + 100 * MS, "{:?}", began.elapsed());
         sleep(120 * SECOND).await;
         assert_eq!(store.slow_calls(), (begun, 0), "no handler may keep running");
         let zero = node.call_raw("Users", "slow", json!([1])).timeout(ZERO).await;
-        assert!(matches!(zero, Err(CallError::Deadline(_))));
+        assert_matches!(zero, Err(CallError::Deadline(_)));
     }
 }
 
@@ -185,7 +186,7 @@ async fn call_by_name_prefers_the_local_node_unless_it_is_full_or_not_selected()
     assert_eq!(raw(&tool, "whoami", json!([])).await.unwrap(), json!("db"));
     db.service("Users").unwrap().pause("night").await.unwrap();
     let paused = raw(&db, "whoami", json!([])).await.unwrap_err();
-    assert!(matches!(paused, CallError::NoProvider(_)), "{paused:?}");
+    assert_matches!(paused, CallError::NoProvider(_));
     cluster.shutdown(&tool).await.unwrap();
     let stopped = raw(&tool, "whoami", json!([])).await.unwrap_err();
     assert!(stopped.to_string().contains("has been shut down"), "{stopped}");
@@ -273,7 +274,7 @@ async fn call_by_name_is_not_retried_when_only_another_contract_is_idempotent() 
     // Kill the node that runs the call. The other server remains available for a retry.
     cluster.kill(servers.iter().find(|server| server.name() == ran).unwrap());
     let lost = call.await.unwrap().unwrap_err();
-    assert!(matches!(lost, CallError::Disconnected(_)), "{lost}");
+    assert_matches!(lost, CallError::Disconnected(_), "{lost}");
     assert_eq!((lost.executed(), run.lock().unwrap().len()), (Executed::Unknown, 1));
 }
 
@@ -339,6 +340,6 @@ async fn local_call_by_name_fails_when_its_reply_is_nested_too_deep_for_json() {
     let grown = async |levels: usize| node.call_raw("Trees", "grow", json!([levels])).await;
     assert_eq!(grown(2).await.unwrap(), json!([[[]]]));
     let error = grown(500).await.unwrap_err();
-    assert!(matches!(error, CallError::Protocol(_)), "{error}");
+    assert_matches!(error, CallError::Protocol(_), "{error}");
     assert_eq!(error.executed(), Executed::Yes);
 }

@@ -1,5 +1,6 @@
 //! Clients that require a version.
 
+use std::assert_matches;
 use std::io::{self, Write};
 use std::sync::{Arc, Mutex};
 
@@ -138,7 +139,7 @@ async fn local_service_is_called_only_if_it_has_the_required_version() {
     cluster.shutdown(&there).await.unwrap();
     cluster.settle().await;
     let error = two.whoami().timeout(SECOND).await.unwrap_err();
-    assert!(matches!(error, CallError::NoProvider(_)), "{error:?}");
+    assert_matches!(error, CallError::NoProvider(_));
     assert_eq!(two.count().why().askable(), 0);
 
     // If the local service is at capacity, the call goes only to other nodes that match the

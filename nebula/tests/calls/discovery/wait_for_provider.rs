@@ -1,5 +1,6 @@
 //! Calls that are made before their service is available.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use nebula::Topology;
@@ -78,7 +79,7 @@ async fn call_without_a_provider_fails_immediately_when_the_cluster_has_not_chan
     assert!(seconds <= 2, "{seconds}");
     sleep(5 * SECOND).await;
     let (late, seconds) = timed(async { clock.ticks().await }).await;
-    assert!(matches!(late, Err(CallError::NoProvider(_))), "{late:?}");
+    assert_matches!(late, Err(CallError::NoProvider(_)));
     assert_eq!(seconds, 0);
 }
 
@@ -127,10 +128,10 @@ async fn no_wait_and_wait_for_provider_set_how_long_a_call_waits_for_a_provider(
     let clock = ClockClient::new(&caller);
     let hasty = async { (clock.ticks().no_wait().await, clock.hasty().await) };
     let (none, seconds) = timed(async { Ok::<_, ()>(hasty.await) }).await;
-    assert!(matches!(none, Ok((Err(CallError::NoProvider(_)), Err(CallError::NoProvider(_))))));
+    assert_matches!(none, Ok((Err(CallError::NoProvider(_)), Err(CallError::NoProvider(_)))));
     assert_eq!(seconds, 0);
     let (none, seconds) = timed(clock.patient().timeout(45 * SECOND).into_future()).await;
-    assert!(matches!(none, Err(CallError::NoProvider(_))), "{none:?}");
+    assert_matches!(none, Err(CallError::NoProvider(_)));
     assert_eq!(seconds, 45);
     let patient = clock.with(|options| options.wait_for_provider().timeout(60 * SECOND));
     let patient = tokio::spawn(async move { (patient.ticks().await, patient.patient().await) });

@@ -1,6 +1,7 @@
 //! Concurrency limits of services: the same limits apply to local calls, remote calls and calls
 //! without a node. The case ids refer to nebula/tests/docs/conformance/nebula.md.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::time::Duration;
@@ -157,7 +158,7 @@ async fn service_limit_holds_for_all_its_methods_together() {
     settle().await;
     for shop in &clients {
         for error in [shop.read().await.unwrap_err(), shop.write().await.unwrap_err()] {
-            assert!(matches!(error, CallError::Overloaded { .. }), "{error:?}");
+            assert_matches!(error, CallError::Overloaded { .. });
             assert_eq!(error.executed(), Executed::No);
         }
     }
@@ -178,7 +179,7 @@ async fn queue_of_length_zero_rejects_immediately() {
     handler.until_running(2).await;
     for shop in &clients {
         let error = shop.now_or_never().await.unwrap_err();
-        assert!(matches!(error, CallError::Overloaded { .. }), "{error:?}");
+        assert_matches!(error, CallError::Overloaded { .. });
     }
     handler.leave.add_permits(2);
     for call in first {
@@ -224,9 +225,9 @@ async fn failed_calls_release_their_slots() {
     // One of the two slots is taken; the other must be released after each call.
     for shop in clients.iter().cycle().take(8) {
         let panicked = shop.fails(Fails::Panics).await.unwrap_err();
-        assert!(matches!(panicked, CallError::Panicked { .. }), "{panicked:?}");
+        assert_matches!(panicked, CallError::Panicked { .. });
         let hung = shop.fails(Fails::Hangs).timeout(Duration::from_millis(50)).await.unwrap_err();
-        assert!(matches!(hung, CallError::Deadline(_)), "{hung:?}");
+        assert_matches!(hung, CallError::Deadline(_));
     }
     handler.leave.add_permits(1);
     blocked.await.unwrap().unwrap();
@@ -243,7 +244,7 @@ async fn most_specific_of_five_timeouts_wins() {
     let took = async |call: nebula::Call<'_, _>| {
         let start = Instant::now();
         let error = call.await.unwrap_err();
-        assert!(matches!(error, CallError::Deadline(_)), "{error:?}");
+        assert_matches!(error, CallError::Deadline(_));
         start.elapsed().as_millis() / 10 * 10
     };
     let shop = ShopClient::new(&client);
@@ -252,7 +253,7 @@ async fn most_specific_of_five_timeouts_wins() {
     assert_eq!(took(patient.hurried()).await, 400);
     assert_eq!(took(patient.hurried().timeout(ms(100))).await, 100);
     let start = Instant::now();
-    assert!(matches!(shop.read().await, Err(CallError::Deadline(_))));
+    assert_matches!(shop.read().await, Err(CallError::Deadline(_)));
     assert_eq!(start.elapsed().as_millis() / 10 * 10, 700);
 }
 

@@ -1,5 +1,7 @@
 //! Different contracts with the same name.
 
+use std::assert_matches;
+
 use nebula::call::{CallError, Executed, SignatureKey};
 use nebula::prelude::*;
 
@@ -87,7 +89,7 @@ async fn call_to_another_signature_or_version_fails_as_incompatible_with_both_ke
     assert_eq!(keys(theirs.total("x".into()).to(mine.id()).await), (their_total, our_total));
     // A method that only one side has is reported as missing, not as incompatible.
     let error = ours.added().to(other.id()).await.unwrap_err();
-    assert!(matches!(error, CallError::NoProvider(_)), "{error:?}");
+    assert_matches!(error, CallError::NoProvider(_));
     assert!(error.to_string().contains("does not serve it"), "{error}");
 }
 
@@ -159,7 +161,7 @@ async fn error_ignores_other_signatures_outside_the_selector() {
     let client = site.client().await;
     met(&[&other, &mine, &client]).await;
     let error = ours::TillClient::new(&client).total(7).on(tag("web")).await.unwrap_err();
-    assert!(matches!(error, CallError::NoProvider(_)), "{error:?}");
+    assert_matches!(error, CallError::NoProvider(_));
     assert!(error.to_string().contains("mine (lacks &web)"), "{error}");
     keys(ours::TillClient::new(&client).total(7).on(!tag("db")).await);
 }
@@ -207,5 +209,5 @@ async fn call_rejected_by_a_full_node_does_not_fail_over_to_another_signature() 
     assert!(futures_util::poll!(&mut first).is_pending());
     assert!(futures_util::poll!(&mut second).is_pending());
     let error = gate.pass().await.unwrap_err();
-    assert!(matches!(error, CallError::Overloaded { .. }), "{error:?}");
+    assert_matches!(error, CallError::Overloaded { .. });
 }

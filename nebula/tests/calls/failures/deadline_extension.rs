@@ -1,5 +1,6 @@
 //! Handlers that extend their deadline.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
@@ -318,7 +319,7 @@ async fn nested_call_stays_within_the_deadline_of_the_outer_call() {
         assert!(outer.0.next.set(shop.clients[way].clone()).is_ok());
         let start = Instant::now();
         let result = WorksClient::local(outer).stretch(ms(1)).await;
-        assert!(matches!(result, Err(CallError::Deadline(_)) | Ok(())), "{result:?}");
+        assert_matches!(result, Err(CallError::Deadline(_)) | Ok(()));
         assert!(start.elapsed() < ms(110), "{way}: {:?}", start.elapsed());
         // The nested call's own timeout takes 50 of the outer call's 100 ms.
         let granted = shop.worker.granted()[0].unwrap();
@@ -372,7 +373,7 @@ async fn each_call_of_a_fan_out_has_its_own_deadline() {
         assert!(about(start, 800), "{:?}", start.elapsed());
         assert_eq!(replies.ok().collect::<Vec<_>>(), ["a", "c"]);
         let silent = replies.get("b").unwrap();
-        assert!(matches!(silent.result, Err(CallError::Deadline(_))), "{silent:?}");
+        assert_matches!(silent.result, Err(CallError::Deadline(_)), "{silent:?}");
         assert!(silent.elapsed >= ms(300) && silent.elapsed < ms(330), "{:?}", silent.elapsed);
 
         let start = Instant::now();
@@ -400,7 +401,7 @@ async fn quorum_fails_immediately_when_the_timeout_of_one_call_decides_it() {
     assert!(about(start, 300), "{:?}", start.elapsed());
     let QuorumError::Deadline(replies) = error else { panic!("{error:?}") };
     let result = |name| replies.get(name).unwrap().result.clone();
-    assert!(matches!(result("b"), Err(CallError::Deadline(_))));
+    assert_matches!(result("b"), Err(CallError::Deadline(_)));
     let Err(CallError::Cancelled(log)) = result("c") else { panic!("{:?}", result("c")) };
     assert_eq!(log.executed(), Executed::Unknown);
 }

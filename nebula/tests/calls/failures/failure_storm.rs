@@ -1,5 +1,6 @@
 //! Ten thousand calls to handlers that panic, hang, or return oversized replies.
 
+use std::assert_matches;
 use std::panic;
 use std::time::Duration;
 
@@ -80,15 +81,15 @@ async fn node_still_answers_after_ten_thousand_failed_calls() {
         let calls = (0..CONCURRENCY).map(async |number| match number % 3 {
             0 => {
                 let error = pit.falls(number).timeout(PATIENCE).await.unwrap_err();
-                assert!(matches!(error, CallError::Panicked { .. }), "{round}: {error:?}");
+                assert_matches!(error, CallError::Panicked { .. }, "{round}: {error:?}");
             }
             1 => {
                 let error = pit.circles().timeout(20 * MS).await.unwrap_err();
-                assert!(matches!(error, CallError::Deadline(_)), "{round}: {error:?}");
+                assert_matches!(error, CallError::Deadline(_), "{round}: {error:?}");
             }
             _ => {
                 let error = pit.overflows(LIMIT + number).timeout(PATIENCE).await.unwrap_err();
-                assert!(matches!(error, CallError::TooLarge { .. }), "{round}: {error:?}");
+                assert_matches!(error, CallError::TooLarge { .. }, "{round}: {error:?}");
             }
         });
         join_all(calls).await;

@@ -1,5 +1,6 @@
 //! Handlers that fail, and callers that do not wait for them.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use nebula::call::{CallError, Executed, Outcome, Phase};
@@ -35,7 +36,7 @@ async fn handler_that_never_returns_ends_at_the_deadline() {
     let began = Instant::now();
     let error = DeskClient::new(&client).write().timeout(Duration::from_millis(700)).await;
     let (error, took) = (error.unwrap_err(), began.elapsed());
-    assert!(matches!(error, CallError::Deadline(_)), "{error:?}");
+    assert_matches!(error, CallError::Deadline(_));
     assert_eq!(error.executed(), Executed::Unknown);
     assert_eq!(took.as_millis() / 10, 70, "{took:?}");
     let attempt = &error.attempts()[0];
@@ -91,7 +92,7 @@ async fn running_calls_end_when_the_calling_node_shuts_down() {
     client.shutdown().await.unwrap();
     handler.until("was dropped", |count| (count.dropped, count.cancelled) == (1, 1)).await;
     let error = call.await.unwrap().unwrap_err();
-    assert!(matches!(error, CallError::Disconnected(_)), "{error:?}");
+    assert_matches!(error, CallError::Disconnected(_));
     assert_eq!(error.executed(), Executed::Unknown);
     met(&[&db]).await;
 }

@@ -1,5 +1,6 @@
 //! Nodes that cannot join, cannot join yet, or are not allowed to join.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use macula::Limits;
@@ -110,7 +111,7 @@ async fn missing_seed_delays_the_start_and_does_not_fail_it() {
     let CallError::NoProvider(why) = &error else { panic!("{error:?}") };
     assert_eq!(error.executed(), Executed::No);
     let tried: Vec<_> = why.tried().collect();
-    assert!(matches!(tried[..], [("10.0.0.1:7000", "timed out after 500ms")]), "{tried:?}");
+    assert_matches!(tried[..], [("10.0.0.1:7000", "timed out after 500ms")], "{tried:?}");
     let text = error.to_string();
     assert!(text.contains("still joining") && text.contains("10.0.0.1:7000"), "{text}");
 

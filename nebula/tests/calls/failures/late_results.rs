@@ -1,5 +1,7 @@
 //! The replies of stragglers, which the connection accounts for without a task.
 
+use std::assert_matches;
+
 use futures_util::StreamExt as _;
 
 use nebula::prelude::*;
@@ -101,7 +103,7 @@ fn late_reply_is_counted_unread_and_decoded_when_read() {
         assert_eq!(late_result(&read).await.unwrap(), Checked(2));
 
         let error = late_result(&put(&caller, 100, Ok(UNREADABLE)).await).await.unwrap_err();
-        assert!(matches!(error, CallError::Protocol(_)), "{error}");
+        assert_matches!(error, CallError::Protocol(_), "{error}");
         assert_eq!(error.executed(), Executed::Yes);
     });
 }
@@ -140,5 +142,5 @@ fn straggler_is_cancelled_when_the_runtime_of_its_node_is_dropped() {
     });
 
     let late = run(2, async |_| tokio::time::timeout(ms(1000), late_result(&votes)).await);
-    assert!(matches!(late, Ok(Err(CallError::Cancelled(_)))), "{late:?}");
+    assert_matches!(late, Ok(Err(CallError::Cancelled(_))));
 }

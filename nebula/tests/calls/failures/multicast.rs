@@ -1,5 +1,6 @@
 //! Calls to several nodes, some of which fail.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use futures_util::StreamExt;
@@ -76,10 +77,10 @@ async fn failed_fan_out_returns_the_error_of_every_node() {
     };
     assert_eq!(began.elapsed().as_secs(), LIMIT.as_secs());
     let result = |name| replies.get(name).unwrap().result.as_ref().unwrap_err();
-    assert!(matches!(result("a"), CallError::Deadline(_)));
+    assert_matches!(result("a"), CallError::Deadline(_));
     assert_eq!(result("a").executed(), Executed::Unknown);
-    assert!(matches!(result("b"), CallError::App(_)));
-    assert!(matches!(result("c"), CallError::Panicked { .. }));
+    assert_matches!(result("b"), CallError::App(_));
+    assert_matches!(result("c"), CallError::Panicked { .. });
 }
 
 #[tokio::test(start_paused = true)]
@@ -93,10 +94,10 @@ async fn stream_yields_replies_immediately_and_unresponsive_nodes_at_the_deadlin
     }
     early.sort_by(|a, b| a.node.name.cmp(&b.node.name));
     assert!(early[0].result.is_ok());
-    assert!(matches!(early[1].result, Err(CallError::Panicked { .. })));
+    assert_matches!(early[1].result, Err(CallError::Panicked { .. }));
     let late = stream.next().await.unwrap();
     assert_eq!(&*late.node.name, "b");
-    assert!(matches!(late.result, Err(CallError::Deadline(_))));
+    assert_matches!(late.result, Err(CallError::Deadline(_)));
     assert_eq!(began.elapsed().as_secs(), LIMIT.as_secs());
     assert!(stream.next().await.is_none());
     row.handlers[1].until("was dropped", |count| count.dropped == 1).await;
@@ -122,7 +123,7 @@ async fn quorum_fails_immediately_when_it_becomes_unreachable() {
     assert!(text.starts_with("a quorum of 2 was not reached: 0 of 3 nodes succeeded"), "{text}");
     let QuorumError::NotReached(replies) = error else { panic!("{error:?}") };
     let silent = replies.get("b").unwrap().result.as_ref().unwrap_err();
-    assert!(matches!(silent, CallError::Cancelled(_)), "{silent:?}");
+    assert_matches!(silent, CallError::Cancelled(_));
     assert_eq!(silent.executed(), Executed::Unknown);
     row.handlers[1].until("was dropped", |count| count.dropped == 1).await;
     assert!(began.elapsed() < LIMIT, "{:?}", began.elapsed());
@@ -139,7 +140,7 @@ async fn quorum_that_can_still_be_reached_ends_at_the_deadline() {
     let QuorumError::Deadline(replies) = error else { panic!("{error:?}") };
     assert_eq!(replies.len(), 3);
     let silent = replies.get("b").unwrap().result.as_ref().unwrap_err();
-    assert!(matches!(silent, CallError::Deadline(_)), "{silent:?}");
+    assert_matches!(silent, CallError::Deadline(_));
 }
 
 #[tokio::test(start_paused = true)]
@@ -156,7 +157,7 @@ async fn quorum_succeeds_with_one_failed_and_one_hanging_node() {
     names.sort_unstable();
     assert_eq!(names, ["a", "c"]);
     let picky = row.desk.write().quorum(at_least(2)).success(|label| label == "a");
-    assert!(matches!(picky.await, Err(QuorumError::Deadline(_) | QuorumError::NotReached(_))));
+    assert_matches!(picky.await, Err(QuorumError::Deadline(_) | QuorumError::NotReached(_)));
     let none = row.desk.write().quorum(at_least(5)).await.unwrap_err();
     assert_too_few_live(&none, 4, 5);
 }

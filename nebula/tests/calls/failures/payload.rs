@@ -1,5 +1,6 @@
 //! Arguments and replies over the size limit of the server or of the client.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use macula::Limits;
@@ -45,10 +46,8 @@ impl Pair {
     async fn arguments_are_rejected(self, limit: usize, lengths: &[usize]) {
         for length in lengths {
             let error = self.desk.swap(vec![1; *length], 0).await.map(drop).unwrap_err();
-            assert!(
-                matches!(error, CallError::TooLarge { limit: told, .. } if told == limit),
-                "{length} bytes: {error:?}"
-            );
+            assert_matches!(error, CallError::TooLarge { limit: told, .. } if told == limit,
+                "{length} bytes: {error:?}");
             assert_eq!(error.executed(), Executed::No, "{length} bytes");
             assert_eq!(error.attempts()[0].outcome, Outcome::RequestTooLarge);
             let text = error.to_string();
@@ -63,10 +62,8 @@ impl Pair {
     async fn reply_is_rejected(self, limit: usize, length: usize) {
         self.handler.set_behavior(Behavior::Answer);
         let error = self.desk.swap(vec![], length).await.map(drop).unwrap_err();
-        assert!(
-            matches!(error, CallError::TooLarge { limit: told, .. } if told == limit),
-            "{length} bytes: {error:?}"
-        );
+        assert_matches!(error, CallError::TooLarge { limit: told, .. } if told == limit,
+            "{length} bytes: {error:?}");
         assert_eq!(error.executed(), Executed::Yes);
         assert_eq!(error.attempts()[0].outcome, Outcome::ReplyTooLarge);
         assert!(error.to_string().starts_with("`Desk.swap`: the reply is larger than"), "{error}");

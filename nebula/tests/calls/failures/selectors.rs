@@ -1,5 +1,7 @@
 //! Selectors that name unknown nodes or tags, or select no node.
 
+use std::assert_matches;
+
 use nebula::call::{CallError, Executed, QuorumError};
 use nebula::nodes::{SelectorFault, Topology};
 use nebula::prelude::*;
@@ -70,7 +72,7 @@ async fn call_fails_immediately_when_it_names_nodes_or_tags_outside_the_topology
         (tag("store") & tag("web"), "no configured node matches"),
     ] {
         let error = desk.act().on(selector.clone()).await.unwrap_err();
-        assert!(matches!(error, CallError::NoProvider(_)), "{error:?}");
+        assert_matches!(error, CallError::NoProvider(_));
         assert_eq!(error.executed(), Executed::No);
         assert!(error.to_string().contains(hint), "{error}");
         let error = desk.act().on(selector.clone()).all().await.unwrap_err();
@@ -78,7 +80,7 @@ async fn call_fails_immediately_when_it_names_nodes_or_tags_outside_the_topology
         let error = desk.act().on(selector.clone()).first().await.unwrap_err();
         assert!(error.to_string().contains(hint), "{error}");
         let error = desk.act().on(selector).quorum(majority()).await.unwrap_err();
-        assert!(matches!(error, QuorumError::NoTarget(_)), "{error:?}");
+        assert_matches!(error, QuorumError::NoTarget(_));
         assert!(error.to_string().contains(hint), "{error}");
     }
     assert_eq!(began.elapsed().as_millis(), 0, "the calls must fail without waiting");

@@ -1,5 +1,6 @@
 //! Stragglers: calls whose results are no longer needed.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::time::Duration;
@@ -228,7 +229,7 @@ async fn stragglers_end_at_their_deadline() {
     let handler = TestHandler::new(SECOND);
     let alone = UsualClient::local(handler.clone());
     let late = alone.write().timeout(SECOND / 2).all().await.unwrap();
-    assert!(matches!(late.iter().next().unwrap().result, Err(CallError::Deadline(_))));
+    assert_matches!(late.iter().next().unwrap().result, Err(CallError::Deadline(_)));
     assert_eq!(handler.count(), (1, 0, 1));
 }
 

@@ -1,5 +1,7 @@
 //! Tests which nodes a call is routed to.
 
+use std::assert_matches;
+
 use macula::identity::NodeId;
 use nebula::call::{CallError, Executed};
 use nebula::prelude::*;
@@ -33,7 +35,7 @@ async fn call_to_a_missing_node_fails_without_waiting() {
     let began = Instant::now();
     let error = desk.act().to(nobody).await.unwrap_err();
     assert_eq!(began.elapsed().as_millis(), 0);
-    assert!(matches!(error, CallError::NoProvider(_)), "{error:?}");
+    assert_matches!(error, CallError::NoProvider(_));
     assert_eq!(error.executed(), Executed::No);
     let says = format!("{} (is not a live member of this cluster)", nobody.short());
     assert!(error.to_string().contains(&says), "{error}");
@@ -77,7 +79,7 @@ async fn service_that_is_not_global_is_unavailable_to_other_nodes() {
         outside.secret().to(db.id()).await.unwrap_err(),
         outside.secret().on(node("db")).await.unwrap_err(),
     ] {
-        assert!(matches!(error, CallError::NoProvider(_)), "{error:?}");
+        assert_matches!(error, CallError::NoProvider(_));
         let told = "db (is a remote node, and `Private` is not `#[service(global)]`";
         assert!(error.to_string().contains(told), "{error}");
     }

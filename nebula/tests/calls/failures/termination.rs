@@ -1,6 +1,7 @@
 //! Call termination in edge cases of a handler, its caller or its node. Local and remote calls
 //! terminate the same way, and always on time.
 
+use std::assert_matches;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
@@ -189,7 +190,7 @@ async fn task_that_waits_for_cancellation_is_notified_when_the_handler_panics() 
         let [server, client] = two(&site, &body).await;
         let began = Instant::now();
         let odd = OddClient::new(if here { &server } else { &client });
-        assert!(matches!(odd.panics().await, Err(CallError::Panicked { .. })));
+        assert_matches!(odd.panics().await, Err(CallError::Panicked { .. }));
         sleep(SECOND).await;
         let heard = body.0.heard.get().map(|at| at.duration_since(began));
         assert!(heard.is_some_and(|after| after < SECOND), "here: {here}, after {heard:?}");
@@ -300,7 +301,7 @@ async fn call_that_is_cancelled_before_it_was_sent_did_not_run() {
     });
     let desk = DeskClient::new(&client).within(&cx);
     let cut = desk.write().to(other.id()).timeout(PATIENCE).await.unwrap_err();
-    assert!(matches!(cut, CallError::Cancelled(_)), "{cut:?}");
+    assert_matches!(cut, CallError::Cancelled(_));
     assert_eq!((cut.executed(), handler.count().began), (Executed::No, 0), "{cut:#}");
 }
 
@@ -387,7 +388,7 @@ async fn call_of_a_blocking_method_times_out_although_the_method_keeps_running()
         // The call times out although the handler cannot be cancelled and runs until it is
         // released.
         let error = odd.blocks().await.unwrap_err();
-        assert!(matches!(error, CallError::Deadline(_)), "here: {here}, {error:?}");
+        assert_matches!(error, CallError::Deadline(_), "here: {here}, {error:?}");
         assert!(!body.0.released.swap(true, SeqCst));
         assert_eq!(odd.blocks().timeout(PATIENCE).await, Ok(7));
     }

@@ -1,5 +1,6 @@
 //! Agreement: a quorum of nodes must return the same value.
 
+use std::assert_matches;
 use std::sync::atomic::Ordering::SeqCst;
 
 use nebula::call::AgreementError;
@@ -43,7 +44,7 @@ fn disagreement_fails_as_soon_as_it_is_certain() {
         assert_eq!(even.success(|value| *value > 1).await.unwrap().value() % 2, 0);
         let panics =
             fleet.admin.value().timeout(ms(100)).agreed_by(at_least(2), |_| -> u8 { panic!() });
-        assert!(matches!(panics.await, Err(AgreementError::NotReached(_))));
+        assert_matches!(panics.await, Err(AgreementError::NotReached(_)));
     });
 }
 

@@ -1,5 +1,6 @@
 //! Gauges, and gauge-based load balancing.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -91,10 +92,10 @@ fn missing_stale_or_invalid_gauge_is_never_zero() {
         assert_eq!(seen().await.gauge("free"), None);
 
         for name in ["", "a b", "é", &"x".repeat(33)] {
-            assert!(matches!(node.gauge(name), Err(GaugeError::InvalidName(_))), "{name}");
+            assert_matches!(node.gauge(name), Err(GaugeError::InvalidName(_)), "{name}");
         }
         (1..16).for_each(|number| drop(node.gauge(&format!("g{number}")).unwrap()));
-        assert!(matches!(node.gauge("one_more"), Err(GaugeError::TooMany(_))));
+        assert_matches!(node.gauge("one_more"), Err(GaugeError::TooMany(_)));
         assert!(node.gauge("free").is_ok());
     });
 }

@@ -1,5 +1,6 @@
 //! Calls among an ordered list of names.
 
+use std::assert_matches;
 use std::sync::atomic::Ordering::SeqCst;
 
 use futures_util::StreamExt;
@@ -136,7 +137,7 @@ fn joint_quorum_needs_a_majority_of_each_set() {
         let error = old().and_among(names([2, 8, 9])).await.unwrap_err();
         assert_too_few_live(&error, 1, 2);
         let alone = fleet.admin.value().quorum(majority()).and_among(names([0])).await;
-        assert!(matches!(alone, Err(QuorumError::NoTarget(_))));
+        assert_matches!(alone, Err(QuorumError::NoTarget(_)));
     });
 }
 
@@ -162,8 +163,9 @@ fn each_straggler_has_one_late_result() {
             let admitted = late(Finish).await;
             assert_cancelled(late(Finish).await.collect().await, Outcome::OverBudget);
             let results: Vec<_> = admitted.collect().await;
-            assert!(
-                matches!(results[..], [Ok(2), Err(CallError::App(_)), Err(CallError::Deadline(_))]),
+            assert_matches!(
+                results[..],
+                [Ok(2), Err(CallError::App(_)), Err(CallError::Deadline(_))],
                 "{results:?}"
             );
         }

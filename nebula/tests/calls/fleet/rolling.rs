@@ -1,5 +1,6 @@
 //! Rolling calls.
 
+use std::assert_matches;
 use std::sync::atomic::Ordering::SeqCst;
 
 use futures_util::StreamExt;
@@ -98,7 +99,7 @@ fn invalid_rolling_call_sends_nothing_and_cancellation_calls_no_further_node() {
         let error = fleet.admin.value().all().rolling(0).await.unwrap_err();
         assert_eq!(error.to_string(), "invalid batch size 0: it must be at least 1");
         let nowhere = fleet.admin.value().on(sel!(&none)).all().rolling(1).await;
-        assert!(matches!(nowhere, Err(RollingError::NoTarget(_))));
+        assert_matches!(nowhere, Err(RollingError::NoTarget(_)));
         fleet.assert_cancels(fleet.admin.value().all().rolling(2), 2).await;
     });
 }
@@ -115,7 +116,7 @@ fn call_by_name_has_the_same_endings() {
         assert_eq!(value().first().await.unwrap().value, 7);
         assert_eq!(value().quorum(majority()).await.unwrap().successes().len(), 2);
         assert_eq!(*value().agreed(majority()).await.unwrap().value(), 7);
-        assert!(matches!(value().rolling(2).await, Err(RollingError::Stopped(_))));
+        assert_matches!(value().rolling(2).await, Err(RollingError::Stopped(_)));
         for invalid in [serde_json::json!(5), serde_json::json!([5])] {
             let replies = call(invalid).all().await.unwrap();
             assert_eq!(
@@ -175,7 +176,7 @@ fn pause_in_a_handler_ends_in_time_for_partial_results() {
         assert_eq!(cx.remaining(), ms(100));
         let Err(RollingError::Stopped(replies)) = result else { panic!("{result:?}") };
         let (_, error) = replies.failures().next().unwrap();
-        assert!(matches!(error, CallError::Deadline(_)), "{error}");
+        assert_matches!(error, CallError::Deadline(_), "{error}");
         assert_eq!((error.executed(), fleet.take_calls()), (Executed::No, vec![1, 1, 0]));
     });
 }

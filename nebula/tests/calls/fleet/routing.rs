@@ -1,5 +1,6 @@
 //! Routing rules: preferred nodes and traffic shares.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::SeqCst;
 
@@ -30,7 +31,7 @@ fn preferred_nodes_get_all_calls_until_they_fail() {
             let admin =
                 AdminClient::new(&fleet.nodes[3]).with(|it| it.prefer(sel!(&eu)).timeout(ms(2000)));
             offer(1, 20.0, 2.0, || value(&admin)).await;
-            assert!(matches!(fleet.take_calls()[..], [(1..), (1..), 0, 0]));
+            assert_matches!(fleet.take_calls()[..], [(1..), (1..), 0, 0]);
             for at in [0, 1] {
                 fleet.apply(&cluster, at, fault).await;
             }

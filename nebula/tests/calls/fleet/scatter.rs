@@ -1,5 +1,6 @@
 //! Scatter calls, which pass different arguments to each node.
 
+use std::assert_matches;
 use std::sync::atomic::Ordering::SeqCst;
 
 use futures_util::StreamExt;
@@ -40,8 +41,9 @@ fn listed_node_that_cannot_answer_has_an_entry_with_an_error() {
             fleet.apply(&cluster, 0, fault).await;
             let replies = scatter(nodes, |_| fleet.admin.value()).all().await.unwrap();
             let results = Vec::from_iter(replies.iter().map(|entry| &entry.result));
-            assert!(
-                matches!(results[..], [Err(_), Ok(2), Err(CallError::NoProvider(_))]),
+            assert_matches!(
+                results[..],
+                [Err(_), Ok(2), Err(CallError::NoProvider(_))],
                 "{results:?}"
             );
         });

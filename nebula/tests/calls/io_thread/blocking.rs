@@ -1,5 +1,6 @@
 //! Handlers that block the only thread of their runtime, or all threads for blocking handlers.
 
+use std::assert_matches;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -83,7 +84,7 @@ async fn other_calls_continue_when_a_handler_blocks_the_only_thread() {
     // could not shut down.
     for node in [&client, &server] {
         let busy = BlockingClient::new(node).busy().await;
-        assert!(matches!(busy, Err(CallError::Deadline(_))), "{busy:?}");
+        assert_matches!(busy, Err(CallError::Deadline(_)));
     }
     // A handler that keeps blocking without declaring it is detected.
     let blocking = BlockingClient::new(&client);

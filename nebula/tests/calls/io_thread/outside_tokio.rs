@@ -1,5 +1,6 @@
 //! Calls that are awaited outside of tokio.
 
+use std::assert_matches;
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context as Task, Poll, Wake};
@@ -87,7 +88,7 @@ fn calls_of_all_kinds_work_when_they_are_awaited_outside_of_tokio() {
             assert_eq!(clock.count(stream::iter(0..12)).await, Ok(12));
         }
         let late = clock.ticks(5000).timeout(Duration::from_millis(20)).await;
-        assert!(matches!(late, Err(CallError::Deadline(_))), "{late:?}");
+        assert_matches!(late, Err(CallError::Deadline(_)));
         // No node has this name, so the call waits for it.
         let nobody = nebula::nodes::node("nobody");
         assert!(clock.ticks(1).on(nobody).timeout(Duration::from_millis(20)).await.is_err());

@@ -1,5 +1,6 @@
 //! Under overload, load is shed from heavy callers, heavy methods and low-priority calls first.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::SeqCst;
@@ -128,7 +129,7 @@ fn hung_method_leaves_slots_of_its_service_and_of_its_connection() {
             let store = StoreClient::new(if is_local { &node } else { &web });
             let _hung = JoinSet::from_iter((0..hung).map(|_| query(&store)));
             sleep(ms(1000)).await;
-            assert!(matches!(store.query().await, Err(CallError::Overloaded { .. })));
+            assert_matches!(store.query().await, Err(CallError::Overloaded { .. }));
             store.ping().await.unwrap();
         });
     }

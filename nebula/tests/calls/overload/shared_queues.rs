@@ -1,5 +1,7 @@
 //! A stalled user of a node's queues beside a healthy one. `tests/isolation.md` lists all queues.
 
+use std::assert_matches;
+
 use bytes::Bytes;
 use futures_util::future::join_all;
 use nebula::prelude::*;
@@ -61,7 +63,7 @@ fn peer_at_its_call_limit_leaves_other_peers_alone() {
             stuck.hang().cast().await.unwrap();
         }
         sleep(ms(100)).await;
-        assert!(matches!(stuck.hang().await, Err(CallError::Overloaded { .. })));
+        assert_matches!(stuck.hang().await, Err(CallError::Overloaded { .. }));
         HealthyClient::new(&quiet).ping().await.unwrap();
     });
 }

@@ -1,5 +1,6 @@
 //! Batch clients that wait for capacity.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::SeqCst;
@@ -75,7 +76,7 @@ fn call_waits_only_if_it_opts_in_and_only_until_its_deadline() {
 
             let began = Instant::now();
             let error = import.row(0).wait_for_capacity().timeout(ms(10_000)).await.unwrap_err();
-            assert!(matches!(error, CallError::Overloaded { .. }), "{error:#}");
+            assert_matches!(error, CallError::Overloaded { .. }, "{error:#}");
             assert_eq!(error.executed(), Executed::No);
             assert!((ms(8000)..=ms(10_000)).contains(&began.elapsed()), "{:?}", began.elapsed());
 

@@ -1,5 +1,6 @@
 //! Outlier detection: load balancing while one node fails its calls.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use macula::MemoryNetwork;
@@ -142,7 +143,7 @@ async fn rejections_and_cancellations_do_not_make_a_node_an_outlier() {
     sleep(10 * MS).await;
     for _ in 0..4 {
         let refused = site.who.narrow().to(b.id()).timeout(50 * MS).await.unwrap_err();
-        assert!(matches!(refused, CallError::Overloaded { .. }), "{refused}");
+        assert_matches!(refused, CallError::Overloaded { .. }, "{refused}");
     }
     // These calls are cancelled by their callers.
     for _ in 0..4 {
@@ -212,7 +213,7 @@ async fn hedged_call_with_one_target_is_retried_like_other_calls() {
     let _held = [hold(), hold()];
     sleep(10 * MS).await;
     let error = site.who.narrow().to(id).hedge().await.unwrap_err();
-    assert!(matches!(error, CallError::Overloaded { .. }), "{error}");
+    assert_matches!(error, CallError::Overloaded { .. }, "{error}");
     assert_eq!(error.attempts().len(), 1, "{error:#}");
 }
 

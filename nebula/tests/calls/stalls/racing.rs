@@ -1,5 +1,6 @@
 //! An idempotent call adds an attempt while its node is unresponsive, and keeps the first.
 
+use std::assert_matches;
 use std::sync::atomic::Ordering::SeqCst;
 
 use futures_util::future::join_all;
@@ -201,7 +202,7 @@ fn panic_of_a_rival_is_the_error_unless_the_stalled_attempt_replies() {
                 }
             });
             assert_eq!(reply.is_ok(), resumes, "{reply:?}");
-            assert!(matches!(reply, Ok(_) | Err(CallError::Panicked { .. })), "{reply:?}");
+            assert_matches!(reply, Ok(_) | Err(CallError::Panicked { .. }));
             assert_eq!(site.servers[2].1.started(), 0);
         });
     }
@@ -267,7 +268,7 @@ fn call_without_a_responsive_node_says_so_at_its_deadline() {
         let site = Site::start(&mut cluster, Caller::Member).await;
         site.partition_caller(&cluster);
         let error = site.reports.read(0, Vec::new()).timeout(2 * SECOND).await.unwrap_err();
-        assert!(matches!(error, CallError::Deadline(_)), "{error}");
+        assert_matches!(error, CallError::Deadline(_), "{error}");
         assert!(error.to_string().contains("unresponsive, and no other could take it"), "{error}");
         assert_eq!(error.attempts().len(), 1);
     });

@@ -1,5 +1,6 @@
 //! Node reports, event watchers, and hidden nodes.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use nebula::event;
@@ -65,10 +66,10 @@ async fn report_of_a_node_has_its_calls_and_failures() {
     for _ in 0..10 {
         work.echo("x".into()).await.unwrap();
     }
-    assert!(matches!(work.fail().await, Err(CallError::App(_))));
+    assert_matches!(work.fail().await, Err(CallError::App(_)));
     work.panic().await.unwrap_err();
     let nobody = web.call_raw("Work", "nothing", json!([])).await.unwrap_err();
-    assert!(matches!(nobody, CallError::NoProvider(_)));
+    assert_matches!(nobody, CallError::NoProvider(_));
 
     let served = web.cluster().report(worker.id()).await.unwrap();
     let counts = |name: &str| {

@@ -1,5 +1,7 @@
 //! A total comes from declarations, whatever state the providers are in.
 
+use std::assert_matches;
+
 use futures_util::future::join_all;
 use nebula::testing::run;
 use tokio::time::sleep;
@@ -231,6 +233,6 @@ fn crash_soon_after_a_restart_without_a_service_is_no_shutdown() {
         assert_eq!(replies.missing(), ["y0"]);
         // A stopped group would be missing too.
         let departures = x.cluster().history().await.departures;
-        assert!(matches!(&departures[..], [lost] if !lost.has_left), "{departures:?}");
+        assert_matches!(&departures[..], [lost] if !lost.has_left, "{departures:?}");
     });
 }

@@ -1,5 +1,7 @@
 //! Why a majority is rejected before any call is sent.
 
+use std::assert_matches;
+
 use nebula::testing::run;
 
 use super::*;
@@ -13,7 +15,7 @@ fn majority_without_a_defined_total_is_rejected() {
         let store = StoreClient::new(&web);
         for store in [store.clone(), store.with(|options| options.on(sel!(@a | @b | @c)))] {
             let error = store.put().quorum(majority()).await.unwrap_err();
-            assert!(matches!(error, QuorumError::NoTarget(_)), "{error}");
+            assert_matches!(error, QuorumError::NoTarget(_), "{error}");
             assert!(error.to_string().contains("declare `replicas`"), "{error}");
         }
         store.get().agreed(majority()).await.unwrap_err();
@@ -33,7 +35,7 @@ fn failed_majority_explains_itself() {
         assert_eq!(majority_of(&nodes[0]).await, Err((1, 2)));
 
         let error = StoreClient::new(&web).put().quorum(majority()).await.unwrap_err();
-        assert!(matches!(error, QuorumError::NoTarget(_)), "{error}");
+        assert_matches!(error, QuorumError::NoTarget(_), "{error}");
         for part in ["Store.put", "quorum of 2", "b is drained", "c is lost", "`nebula resume`"] {
             assert!(error.to_string().contains(part), "{part}: {error}");
         }

@@ -1,5 +1,6 @@
 //! Caches with the hook `resync`: each way in which one can be absent from a complete result.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicU64};
@@ -257,7 +258,7 @@ async fn stalled_provider_rejects_a_call_that_precedes_its_timers() {
     assert!(futures_util::poll!(&mut stall).is_pending());
     assert_eq!(read(&pod.node, pod).await, 7);
     let event = timeout(SECOND, events.next()).await;
-    assert!(matches!(event, Ok(Some(NodeEvent::Rejoined))), "{event:?}");
+    assert_matches!(event, Ok(Some(NodeEvent::Rejoined)));
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,5 +1,7 @@
 //! Rosters of declared nodes.
 
+use std::assert_matches;
+
 use nebula::testing::run;
 
 use super::*;
@@ -24,7 +26,7 @@ fn two_groups_with_their_own_topologies_get_no_majorities() {
         }
         for caller in [&nodes[0], &nodes[2]] {
             let error = write(caller).await.unwrap_err();
-            assert!(matches!(error, QuorumError::TopologyMismatch { .. }), "{error}");
+            assert_matches!(error, QuorumError::TopologyMismatch { .. }, "{error}");
         }
     });
 }

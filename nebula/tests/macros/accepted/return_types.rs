@@ -2,6 +2,7 @@
 
 #![deny(warnings)]
 
+use std::assert_matches;
 use std::convert::Infallible;
 
 use nebula::CallError;
@@ -77,7 +78,7 @@ async fn result_types_are_recognized_behind_aliases() {
     let deep: Result<u8, CallError<String>> = client.alias_of_alias().await;
     assert_eq!(deep.ok(), Some(2));
     let written: Result<(), CallError<u8>> = client.written().await;
-    assert!(matches!(written, Err(CallError::App(3))));
+    assert_matches!(written, Err(CallError::App(3)));
 }
 
 #[tokio::test]

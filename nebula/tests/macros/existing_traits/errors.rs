@@ -1,5 +1,6 @@
 //! Error types without serde support, and how a transparent client converts failed calls to errors.
 
+use std::assert_matches;
 use std::convert::Infallible;
 use std::error::Error;
 use std::io::{self, ErrorKind};
@@ -124,7 +125,7 @@ async fn assert_own_errors(service: &impl Fails) {
     assert_eq!((io.kind(), chain(&io).as_str()), (ErrorKind::NotFound, CHAIN));
     assert!(CallError::find(&io).is_none());
     let variant = async |number| service.variant(number).await.unwrap_err();
-    assert!(matches!(variant(0).await, StoreError::Io(io) if io.kind() == ErrorKind::NotFound));
+    assert_matches!(variant(0).await, StoreError::Io(io) if io.kind() == ErrorKind::NotFound);
     assert_eq!(chain(&variant(1).await), CHAIN);
     assert_eq!(variant(2).await.to_string(), "no rows");
     assert_eq!(variant(3).await.to_string(), std::fmt::Error.to_string());
@@ -179,7 +180,7 @@ async fn failed_call_is_found_in_each_error_type() {
         assert_eq!(io.kind(), ErrorKind::NotConnected);
         assert_eq!(executed(CallError::find(&SaveError(io))), no);
         let own = service.variant(0).await.unwrap_err();
-        assert!(matches!(own, StoreError::Call(_)));
+        assert_matches!(own, StoreError::Call(_));
         assert_eq!(executed(CallError::find(&anyhow::Error::new(own))), no);
         assert!(service.text().await.unwrap_err().contains("Fails.text"));
     }

@@ -1,5 +1,6 @@
 //! Streams that are boxed, or behind aliases.
 
+use std::assert_matches;
 use std::error::Error;
 use std::io;
 use std::pin::Pin;
@@ -110,7 +111,7 @@ async fn transparent_client_returns_the_declared_streams() {
     }
     nodes.server.shutdown().await.unwrap();
     let lost: Vec<_> = client.watch().collect().await;
-    assert!(matches!(&lost[..], [Err(error)] if CallError::find(error).is_some()), "{lost:?}");
+    assert_matches!(&lost[..], [Err(error)] if CallError::find(error).is_some(), "{lost:?}");
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Supertraits, associated items, default bodies, names and conditional attributes.
 
+use std::assert_matches;
 use std::error::Error;
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -72,7 +73,7 @@ async fn ordinary_trait_items_and_default_bodies_work() {
     assert_eq!(members.sorted(0, vec![2, 1]).await, Ok(vec![1, 2]));
     assert_eq!(*members.coerces(true).await.unwrap(), [1]);
     assert!(members.coerces(false).await.is_err());
-    assert!(matches!(members.diverges().await, Err(nebula::CallError::Panicked { .. })));
+    assert_matches!(members.diverges().await, Err(nebula::CallError::Panicked { .. }));
 }
 
 #[tokio::test]

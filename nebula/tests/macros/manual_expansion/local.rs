@@ -1,5 +1,6 @@
 //! Tests `UsersClient::local`, which needs no node and no network.
 
+use std::assert_matches;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
@@ -47,7 +48,7 @@ async fn handler_that_uses_up_its_tokio_budget_is_dropped_at_the_deadline() {
     let store = Store::new();
     let users = UsersClient::local(store.clone());
     let error = users.find(BUSY).timeout(ms(20)).await.unwrap_err();
-    assert!(matches!(error, CallError::Deadline(_)));
+    assert_matches!(error, CallError::Deadline(_));
     assert_eq!(store.0.dropped.load(SeqCst), 1);
 }
 
@@ -66,7 +67,7 @@ async fn most_specific_timeout_wins() {
     let elapsed =
         async |call: nebula::Call<'_, crate::macros::manual_expansion::contract::__users::Find>| {
             let start = Instant::now();
-            assert!(matches!(call.await, Err(CallError::Deadline(_))));
+            assert_matches!(call.await, Err(CallError::Deadline(_)));
             start.elapsed().as_millis() / 10 * 10
         };
     assert_eq!(elapsed(users.find(NEVER)).await, 300);
@@ -80,7 +81,7 @@ async fn timeout_of_zero_runs_nothing() {
     let store = Store::new();
     let users = UsersClient::local(store.clone());
     let error = users.find(7).timeout(Duration::ZERO).await.unwrap_err();
-    assert!(matches!(error, CallError::Deadline(_)));
+    assert_matches!(error, CallError::Deadline(_));
     assert_eq!(error.executed(), Executed::No);
     assert!(error.to_string().contains("before it was sent"), "{error}");
     assert_eq!(store.0.dropped.load(SeqCst), 0);
@@ -135,7 +136,7 @@ async fn handler_and_its_context_are_cancelled_when_the_call_is_dropped() {
     assert_eq!(store.0.dropped.load(SeqCst), 1);
     cx.cancelled().await;
     let error = nested.await.unwrap_err();
-    assert!(matches!(error, CallError::Cancelled(_)), "{error:?}");
+    assert_matches!(error, CallError::Cancelled(_));
     assert_eq!(other.0.dropped.load(SeqCst), 1);
     // A call made after the context was cancelled never starts.
     let late = helper.within(&cx).find(7).await.unwrap_err();
@@ -152,7 +153,7 @@ async fn calls_within_a_context_keep_its_deadline_after_the_handler_has_returned
     let users = UsersClient::local(Store::new()).within(&cx);
     assert_eq!(users.find(7).await, Ok(Some(ada(7))));
     let start = Instant::now();
-    assert!(matches!(users.find(NEVER).await, Err(CallError::Deadline(_))));
+    assert_matches!(users.find(NEVER).await, Err(CallError::Deadline(_)));
     assert_eq!(start.elapsed().as_millis() / 10, 40);
 }
 
@@ -165,7 +166,7 @@ async fn call_begun_after_the_outer_deadline_runs_nothing() {
     tokio::time::sleep(ms(500)).await;
     let store = Store::new();
     let error = UsersClient::local(store.clone()).within(&cx).find(7).await.unwrap_err();
-    assert!(matches!(error, CallError::Deadline(_)), "{error:?}");
+    assert_matches!(error, CallError::Deadline(_));
     assert_eq!((error.executed(), store.0.dropped.load(SeqCst)), (Executed::No, 0));
 }
 
@@ -181,7 +182,7 @@ async fn handler_that_was_pending_succeeds_when_it_returns_before_the_deadline()
     assert_eq!(call.await, Ok(()));
     let start = Instant::now();
     let error = users.put(ada(1)).timeout(ms(200)).await.unwrap_err();
-    assert!(matches!(error, CallError::Deadline(_)), "{error:?}");
+    assert_matches!(error, CallError::Deadline(_));
     assert_eq!(start.elapsed().as_millis() / 10, 20);
 }
 
@@ -201,7 +202,7 @@ async fn concurrency_permit_is_released_after_success_error_drop_and_timeout() {
     let mut given_up = users.put(ada(1)).into_future();
     assert!(poll!(&mut given_up).is_pending());
     drop(given_up);
-    assert!(matches!(users.put(ada(1)).timeout(ms(9)).await, Err(CallError::Deadline(_))));
+    assert_matches!(users.put(ada(1)).timeout(ms(9)).await, Err(CallError::Deadline(_)));
     assert_eq!(ready(1).await, Ok(()));
     assert_eq!((store.0.most.load(SeqCst), store.0.running.load(SeqCst)), (1, 0));
 }
@@ -214,14 +215,14 @@ async fn max_concurrent_and_queue_limits_hold() {
     let mut second = users.put(ada(2)).into_future();
     assert!(poll!(&mut first).is_pending() && poll!(&mut second).is_pending());
     let refused = users.put(ada(3)).await.unwrap_err();
-    assert!(matches!(refused, CallError::Overloaded { .. }));
+    assert_matches!(refused, CallError::Overloaded { .. });
     assert_eq!(refused.executed(), Executed::No);
     // Methods without a limit of their own are not delayed.
     assert_eq!(users.find(7).await, Ok(Some(ada(7))));
 
     // A call that is queued until its deadline has not run.
     let gone = second.await.unwrap_err();
-    assert!(matches!(gone, CallError::Deadline(_)));
+    assert_matches!(gone, CallError::Deadline(_));
     assert_eq!((gone.executed(), gone.attempts()[0].phase), (Executed::No, Phase::Queue));
 
     let (store, users) = {

@@ -1,5 +1,6 @@
 //! Tests `all`, `first` and `quorum` with a single node.
 
+use std::assert_matches;
 use std::fmt::Debug;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
@@ -39,15 +40,12 @@ async fn failures_are_entries_and_do_not_count_as_successes() {
     assert_eq!(entry.result, Err(CallError::App(PutError::ReadOnly)));
     match users.find(PANICS).first().await {
         Err(FirstError::NoSuccess(replies)) => {
-            assert!(matches!(
-                replies.get("local").unwrap().result,
-                Err(CallError::Panicked { .. })
-            ));
+            assert_matches!(replies.get("local").unwrap().result, Err(CallError::Panicked { .. }));
         }
         other => panic!("{other:?}"),
     }
     let quorum = users.put(ada(0)).quorum(at_least(1)).await;
-    assert!(matches!(quorum, Err(QuorumError::NotReached(_))), "{quorum:?}");
+    assert_matches!(quorum, Err(QuorumError::NotReached(_)));
 }
 
 #[tokio::test]
@@ -103,12 +101,12 @@ async fn nodes_without_a_reply_are_listed_at_the_deadline() {
     let users = UsersClient::local(store.clone());
     let start = tokio::time::Instant::now();
     let all = users.find(NEVER).timeout(SHORT).all().await.unwrap();
-    assert!(matches!(all.get("local").unwrap().result, Err(CallError::Deadline(_))));
+    assert_matches!(all.get("local").unwrap().result, Err(CallError::Deadline(_)));
     assert_eq!(start.elapsed().as_millis() / 10, 5);
     let entries: Vec<_> = users.find(NEVER).timeout(SHORT).all().stream().collect().await;
-    assert!(matches!(entries[0].result, Err(CallError::Deadline(_))));
+    assert_matches!(entries[0].result, Err(CallError::Deadline(_)));
     let quorum = users.find(NEVER).timeout(SHORT).quorum(at_least(1)).await;
-    assert!(matches!(quorum, Err(QuorumError::Deadline(_))), "{quorum:?}");
+    assert_matches!(quorum, Err(QuorumError::Deadline(_)));
     assert_eq!(store.0.dropped.load(SeqCst), 3);
 }
 
@@ -118,10 +116,10 @@ async fn fan_out_with_a_zero_timeout_runs_no_handler() {
     let users = UsersClient::local(store.clone());
     let all = users.find(7).timeout(Duration::ZERO).all().await.unwrap();
     let error = all.get("local").unwrap().result.as_ref().unwrap_err();
-    assert!(matches!(error, CallError::Deadline(_)));
+    assert_matches!(error, CallError::Deadline(_));
     assert_eq!(error.executed(), Executed::No);
     let quorum = users.find(7).timeout(Duration::ZERO).quorum(majority()).await;
-    assert!(matches!(quorum, Err(QuorumError::Deadline(_))), "{quorum:?}");
+    assert_matches!(quorum, Err(QuorumError::Deadline(_)));
     assert_eq!(store.0.dropped.load(SeqCst), 0);
 }
 
@@ -131,7 +129,7 @@ async fn call_without_targets_returns_the_reason() {
     let users = UsersClient::new(&web);
     let error = users.find(7).no_wait().all().await.unwrap_err();
     assert!(error.to_string().contains("web (does not serve it)"), "{error}");
-    assert!(matches!(users.find(7).no_wait().first().await, Err(FirstError::NoTarget(_))));
+    assert_matches!(users.find(7).no_wait().first().await, Err(FirstError::NoTarget(_)));
     assert_eq!(users.find(7).no_wait().all().stream().count().await, 0);
     let picked =
         users.find(7).no_wait().pick_many(|nodes| nodes.connected()).quorum(at_least(1)).await;

@@ -1,5 +1,6 @@
 //! Calls from a node that serves the service itself, and from a node that has no peers.
 
+use std::assert_matches;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
@@ -36,7 +37,7 @@ async fn node_serves_its_own_clients() {
 async fn selector_without_a_match_is_never_widened() {
     let db = db(Store::new()).await;
     let error = UsersClient::new(&db).find(7).on(!tag("db")).no_wait().await.unwrap_err();
-    assert!(matches!(error, CallError::NoProvider(_)));
+    assert_matches!(error, CallError::NoProvider(_));
     assert_eq!(error.executed(), Executed::No);
     let nobody = UsersClient::new(&db).find(7).pick(|_| None).await.unwrap_err();
     assert!(nobody.to_string().contains("was not picked"), "{nobody}");
@@ -125,6 +126,6 @@ async fn default_timeout_of_the_node_applies_when_no_other_is_set() {
     let db = builder.serve(Store::new()).start().await.unwrap();
     let start = tokio::time::Instant::now();
     let error = UsersClient::new(&db).find(NEVER).await.unwrap_err();
-    assert!(matches!(error, CallError::Deadline(_)));
+    assert_matches!(error, CallError::Deadline(_));
     assert_eq!(start.elapsed().as_millis() / 10, 7);
 }

@@ -1,5 +1,6 @@
 //! Calls in flight while their service is changed.
 
+use std::assert_matches;
 use std::borrow::Cow;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -145,7 +146,7 @@ struct NestedCaller(SumsClient);
 impl Front for NestedCaller {
     async fn ask(&self, cx: &Context) -> Duration {
         let late = self.0.wait().timeout(SECOND).await;
-        assert!(matches!(late, Err(CallError::Deadline(_))), "{late:?}");
+        assert_matches!(late, Err(CallError::Deadline(_)));
         cx.remaining()
     }
 }

@@ -1,5 +1,6 @@
 //! The configuration of a service and of its plugins.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
 
@@ -156,10 +157,10 @@ async fn rejected_configuration_changes_nothing() {
     let seven = Service::new(Plain::new()).plugin(Round::new(&notes));
     let other = Site::new().node("other").await;
     let refused = other.serve(seven.start_with("plugins.round.decimals = 7")).await;
-    assert!(matches!(refused, Err(ServiceError::Lifecycle(_))), "{refused:?}");
+    assert_matches!(refused, Err(ServiceError::Lifecycle(_)));
     let unknown = Service::new(Plain::new()).plugin(Round::new(&notes));
     let refused = other.serve(unknown.start_with("plugins.round.x = 7")).await;
-    assert!(matches!(refused, Err(ServiceError::Config(_))), "{refused:?}");
+    assert_matches!(refused, Err(ServiceError::Config(_)));
     assert!(other.service("Sums").is_none());
 }
 

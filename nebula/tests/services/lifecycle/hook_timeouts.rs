@@ -1,5 +1,6 @@
 //! Hooks that are slow, hang or panic: each hook has its own timeout, and errors name the plugin.
 
+use std::assert_matches;
 use std::borrow::Cow;
 use std::future::pending;
 use std::time::Duration;
@@ -191,6 +192,6 @@ async fn plugin_can_be_removed_while_the_restart_of_another_fails() {
     let service = node.serve(service.plugin(Slow::new("other", &notes))).await.unwrap();
     let (restarted, removed) =
         tokio::join!(service.restart_plugin("Once"), service.remove_plugin("other"));
-    assert!(matches!(restarted, Err(ServiceError::NotRestarted { .. })), "{restarted:?}");
+    assert_matches!(restarted, Err(ServiceError::NotRestarted { .. }));
     removed.unwrap();
 }

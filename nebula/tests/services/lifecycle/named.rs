@@ -1,5 +1,6 @@
 //! Several services with the same contract and different names, on one node and on several.
 
+use std::assert_matches;
 use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
@@ -120,7 +121,7 @@ async fn calls_of_every_kind_reach_the_service_that_the_client_names() {
         // No service runs under the contract's default name.
         let plain = ShardClient::new(node);
         let nobody = plain.which().await.unwrap_err();
-        assert!(matches!(nobody, CallError::NoProvider(_)), "{nobody}");
+        assert_matches!(nobody, CallError::NoProvider(_), "{nobody}");
         let meant = "one (serves this contract only as `shard-eu`, `shard-us`)";
         assert!(nobody.to_string().contains(meant), "{nobody}");
         let gone = on(node, "shard-asia").which().await.unwrap_err().to_string();
@@ -174,7 +175,7 @@ async fn services_with_one_contract_are_independent() {
     });
     assert_eq!(noted(&notes, 1).await, ["b/once"]);
     let full = on(&server, "b").once().await.unwrap_err();
-    assert!(matches!(full, CallError::Overloaded { .. }), "{full}");
+    assert_matches!(full, CallError::Overloaded { .. }, "{full}");
     ends.add_permits(1);
     assert_eq!(waits.await.unwrap(), "b");
 
@@ -182,7 +183,7 @@ async fn services_with_one_contract_are_independent() {
     until("the service is withdrawn", || on(&tool, "b").which().available_nodes().is_empty()).await;
     for node in [&server, &tool] {
         let gone = on(node, "b").which().await.unwrap_err();
-        assert!(matches!(gone, CallError::NoProvider(_)), "{gone}");
+        assert_matches!(gone, CallError::NoProvider(_), "{gone}");
         assert!(gone.to_string().contains("`b.which`"), "{gone}");
         assert_eq!(on(node, "a").which().await.unwrap(), "a");
     }
@@ -228,7 +229,7 @@ async fn invalid_or_duplicate_service_name_is_rejected() {
     }
     serve(&node, "a", part("a")).await;
     let twice = node.serve(Service::new(part("x")).name("a")).await;
-    assert!(matches!(twice, Err(ServiceError::NameTaken(_))), "{twice:?}");
+    assert_matches!(twice, Err(ServiceError::NameTaken(_)));
     assert!(node.cluster().services() == ["a"]);
 }
 

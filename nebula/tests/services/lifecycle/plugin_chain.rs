@@ -1,5 +1,6 @@
 //! The order and the effects of plugin hooks in a call.
 
+use std::assert_matches;
 use std::borrow::Cow;
 use std::time::Duration;
 
@@ -99,12 +100,12 @@ async fn before_and_around_hooks_run_top_down_and_after_hooks_bottom_up() {
                 "a after Replied",
             ]
         );
-        assert!(matches!(client.divide(1.0, 0.0).await, Err(CallError::App(_))));
+        assert_matches!(client.divide(1.0, 0.0).await, Err(CallError::App(_)));
         assert_eq!(notes.take().last().unwrap(), "a after Failed");
-        assert!(matches!(client.fail().await, Err(CallError::Panicked { .. })));
+        assert_matches!(client.fail().await, Err(CallError::Panicked { .. }));
         assert_eq!(notes.take().last().unwrap(), r#"a after Panicked("it fails")"#);
         let late = client.wait().timeout(Duration::from_millis(10)).await;
-        assert!(matches!(late, Err(CallError::Deadline(_))), "{late:?}");
+        assert_matches!(late, Err(CallError::Deadline(_)));
         let seen = notes.clone();
         let mut last = Vec::new();
         until("the call is cancelled", || {
@@ -218,12 +219,12 @@ async fn plugin_rejection_reports_whether_the_method_ran() {
         let refused =
             async |left| client.add(left, 1.0).timeout(Duration::from_secs(1)).await.unwrap_err();
         let denied = refused(1.0).await;
-        assert!(matches!(denied, CallError::Denied(_)), "{denied:?}");
+        assert_matches!(denied, CallError::Denied(_));
         assert!(format!("{denied:#}").contains("not one"), "{denied:#}");
         assert_eq!(denied.executed(), Executed::No);
         assert_eq!(denied.denial().unwrap().code(), "forbidden");
         let busy = refused(2.0).await;
-        assert!(matches!(busy, CallError::Overloaded { .. }), "{busy:?}");
+        assert_matches!(busy, CallError::Overloaded { .. });
         assert_eq!(busy.executed(), Executed::No);
         let away = refused(3.0).await;
         assert_eq!(away.executed(), Executed::No, "{away:?}");

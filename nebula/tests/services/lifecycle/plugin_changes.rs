@@ -1,5 +1,6 @@
 //! Plugins that are added, removed and changed while their service runs.
 
+use std::assert_matches;
 use std::borrow::Cow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
@@ -110,10 +111,10 @@ async fn rejected_plugin_operation_changes_nothing() {
     let absent = service.remove_plugin("Absent").await.unwrap_err().to_string();
     assert_eq!(absent, "unknown plugin `Absent`; the service has `Positive`, `Yang`");
     let absent = service.replace_plugin(Broken("x")).await.unwrap_err();
-    assert!(matches!(absent, ServiceError::UnknownPlugin { .. }));
+    assert_matches!(absent, ServiceError::UnknownPlugin { .. });
     assert!(service.restart_plugin("Absent").await.is_err());
     let config = service.add_plugin_with(Broken("fails"), "x = [").await.unwrap_err();
-    assert!(matches!(config, ServiceError::Config(_)), "{config}");
+    assert_matches!(config, ServiceError::Config(_), "{config}");
     assert_eq!(service.plugins(), before);
     assert_eq!(notes.take(), ["starts on Sums"]);
     assert_eq!(client.add(-1.0, 2.0).await.unwrap(), 2.0);
@@ -209,7 +210,7 @@ async fn plugin_can_reject_calls_by_their_request_headers() {
             "the call's header takes precedence"
         );
         let bad = client.add(1.0, 2.0).header("Tenant", "x").await.unwrap_err();
-        assert!(matches!(bad, CallError::Protocol(_)), "{bad:?}");
+        assert_matches!(bad, CallError::Protocol(_));
         assert!(
             format!("{bad:#}").contains("invalid header `Tenant`: header key must be"),
             "{bad:#}"

@@ -1,5 +1,6 @@
 //! Calls and watchers never see a configuration that a plugin rejects.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
@@ -56,7 +57,7 @@ async fn rejected_access_rule_admits_no_call() {
     for (level, is_unchanged) in [(2, true), (3, false)] {
         let calls = async {
             for _ in 0..40 {
-                assert!(matches!(client.whoami().await, Err(CallError::Denied(_))));
+                assert_matches!(client.whoami().await, Err(CallError::Denied(_)));
                 sleep(SECOND / 10).await;
             }
         };

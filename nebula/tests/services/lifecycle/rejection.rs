@@ -1,5 +1,6 @@
 //! Calls that are rejected or left unanswered by the first node tried.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::Duration;
@@ -199,7 +200,7 @@ async fn idempotent_call_whose_method_is_stopped_goes_to_another_node() {
         assert!(stopped > 0, "from {}", from.name());
 
         let error = desk.book(3).to(old.id()).await.unwrap_err();
-        assert!(matches!(error, CallError::Disconnected(_)), "{error}");
+        assert_matches!(error, CallError::Disconnected(_), "{error}");
         assert_eq!(error.executed(), Executed::Yes);
         let text = error.to_string();
         assert!(text.contains("the method was aborted on old before it returned"), "{text}");
@@ -228,5 +229,5 @@ async fn call_goes_to_a_larger_node_when_its_arguments_are_too_large_for_one() {
         assert_eq!(letters.weigh(text.clone()).await.unwrap(), text.len());
     }
     let only = letters.weigh(text).to(nodes[0].id()).await.unwrap_err();
-    assert!(matches!(only, CallError::TooLarge { limit: 1024, .. }), "{only}");
+    assert_matches!(only, CallError::TooLarge { limit: 1024, .. }, "{only}");
 }

@@ -1,5 +1,6 @@
 //! Reply headers: how handlers and plugins set them, and where they can be read.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
 use std::time::Duration;
@@ -143,14 +144,14 @@ async fn reply_headers_of_the_handler_reach_the_caller() {
         }
         // A plain call ignores the headers.
         assert_eq!(client.check(8).await, Ok(8));
-        assert!(matches!(client.check(1).reply().await, Err(CallError::App(_))));
+        assert_matches!(client.check(1).reply().await, Err(CallError::App(_)));
         for all in [client.check(1).all().await, client.apart(1).all().await] {
             let (entry, said) = only(all.unwrap());
             assert_eq!(entry.result, Err(CallError::App("too low".into())));
             assert_eq!(said, Some(headers(&[("rows", "1")])));
         }
         let (failed, said) = only(client.panics().all().await.unwrap());
-        assert!(matches!(failed.result, Err(CallError::Panicked { .. })), "{failed:?}");
+        assert_matches!(failed.result, Err(CallError::Panicked { .. }), "{failed:?}");
         assert_eq!(said, None);
         let reply = client.later().reply().await.unwrap();
         assert_eq!(reply.headers, headers(&[("rows", "1")]));
@@ -265,7 +266,7 @@ async fn plugins_read_and_set_reply_headers() {
         assert_eq!(of(9).await.1, Some(headers(&[("known", "yes")])));
         assert_eq!(of(8).await.1, Some(headers(&[("known", "yes"), ("rows", "8")])));
         let (denied, said) = of(10).await;
-        assert!(matches!(denied.result, Err(CallError::Denied(_))), "{denied:?}");
+        assert_matches!(denied.result, Err(CallError::Denied(_)), "{denied:?}");
         assert_eq!(said, None);
     }
 }
@@ -400,11 +401,11 @@ async fn retried_call_returns_the_headers_of_the_node_that_replied() {
         assert_eq!(picked.reply().await.unwrap().node.id, nodes[1].id());
     }
     let nobody = DeskClient::new(&web).count().to(nodes[0].id()).reply().await;
-    assert!(matches!(nobody, Err(CallError::Overloaded { .. })), "{nobody:?}");
-    assert!(matches!(
+    assert_matches!(nobody, Err(CallError::Overloaded { .. }));
+    assert_matches!(
         DeskClient::new(&web).count().timeout(Duration::ZERO).reply().await,
         Err(CallError::Deadline(_))
-    ));
+    );
 }
 
 /// REQ-09: a hedged call returns the headers of the winning reply.

@@ -1,5 +1,6 @@
 //! Plugins that hang, panic or reject do not affect other plugins or the service.
 
+use std::assert_matches;
 use std::borrow::Cow;
 use std::future::pending;
 use std::sync::Arc;
@@ -297,7 +298,7 @@ async fn configuration_is_rolled_back_when_its_plugin_does_not_restart() {
     broken.store(true, SeqCst);
     let failed = service.reconfigure("plugins.Pool.size = 3").await.unwrap_err();
     assert!(!failed.to_string().contains("nothing was changed"), "{failed}");
-    assert!(matches!(failed, ServiceError::NotRestarted { .. }), "{failed}");
+    assert_matches!(failed, ServiceError::NotRestarted { .. }, "{failed}");
     sleep(SECOND / 10).await;
     assert_eq!(
         (size(), service.running(), service.admin()),
@@ -310,7 +311,7 @@ async fn configuration_is_rolled_back_when_its_plugin_does_not_restart() {
     assert_eq!(client.add(1.0, 1.0).await.unwrap(), 2.0);
     broken.store(true, SeqCst);
     let failed = service.restart_plugin("Pool").await.unwrap_err();
-    assert!(matches!(failed, ServiceError::NotRestarted { .. }), "{failed}");
+    assert_matches!(failed, ServiceError::NotRestarted { .. }, "{failed}");
 }
 
 /// Failures of a plugin that is being removed do not affect the service.
@@ -466,16 +467,14 @@ async fn configuration_is_rolled_back_by_a_restart_when_the_plugin_requires_it()
     assert_eq!(notes.take(), ["starts with 1"]);
     let both = "plugins.Tank.size = 2\nplugins.Stiff.size = 2";
     let refused = service.reconfigure(both).await.unwrap_err();
-    assert!(matches!(&refused, ServiceError::Plugin { name, .. } if name == "Stiff"), "{refused}");
+    assert_matches!(&refused, ServiceError::Plugin { name, .. } if name == "Stiff", "{refused}");
     assert_eq!(notes.take(), ["grows to 2", "starts with 1"]);
     assert_eq!(SumsClient::new(&node).add(1.0, 1.0).await.unwrap(), 2.0);
 
     broken.store(true, SeqCst);
     let failed = service.reconfigure(both).await.unwrap_err();
-    assert!(
-        matches!(&failed, ServiceError::NotRestarted { name, .. } if name == "Tank"),
-        "{failed}"
-    );
+    assert_matches!(&failed, ServiceError::NotRestarted { name, .. } if name == "Tank",
+        "{failed}");
     sleep(SECOND / 10).await;
     assert_eq!(service.running(), ServiceState::Failed);
 }

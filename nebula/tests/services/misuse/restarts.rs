@@ -1,5 +1,6 @@
 //! Plugins that restart while the service is called.
 
+use std::assert_matches;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::SeqCst};
 use std::time::Duration;
 
@@ -78,7 +79,7 @@ async fn assert_rejected(client: &SumsClient) {
     let refused = client.add(1.0, 2.0).no_wait().timeout(SECOND).await.unwrap_err();
     assert_eq!(refused.executed(), Executed::No);
     // Remote calls are retried with jittered backoff, possibly until their deadline.
-    assert!(matches!(refused, CallError::NoProvider(_) | CallError::Deadline(_)), "{refused}");
+    assert_matches!(refused, CallError::NoProvider(_) | CallError::Deadline(_), "{refused}");
 }
 
 async fn assert_served(client: &SumsClient) {
@@ -129,7 +130,7 @@ async fn no_call_runs_while_a_plugin_restarts() {
     sleep(5 * HOOK_DURATION / 2).await;
     // The old configuration is being restored.
     both(false).await;
-    assert!(matches!(asked.await.unwrap(), Err(ServiceError::Plugin { .. })));
+    assert_matches!(asked.await.unwrap(), Err(ServiceError::Plugin { .. }));
     both(true).await;
 }
 
@@ -187,7 +188,7 @@ async fn plugin_can_be_added_while_another_fails_to_start() {
     assert_served(&near).await;
     let (restarted, added) =
         tokio::join!(service.restart_plugin("Once"), service.add_plugin(Slow::default()));
-    assert!(matches!(restarted, Err(ServiceError::NotRestarted { .. })), "{restarted:?}");
+    assert_matches!(restarted, Err(ServiceError::NotRestarted { .. }));
     assert!(added.unwrap());
     assert_rejected(&near).await;
     until("the service has failed", || service.running() == ServiceState::Failed).await;
@@ -204,7 +205,7 @@ async fn plugin_can_be_added_while_another_fails_to_start() {
             service.add_plugin(Slow::default()).await
         }
     );
-    assert!(matches!(activated, Err(ServiceError::Lifecycle(_))), "{activated:?}");
+    assert_matches!(activated, Err(ServiceError::Lifecycle(_)));
     assert!(added.unwrap());
     assert_eq!(service.plugins(), ["Once", "Slow"]);
 }
@@ -331,7 +332,7 @@ async fn service_fails_and_recovers_when_the_restart_of_a_plugin_panics() {
     let crowd = Service::new(Plain::new()).plugin(Crowd::default());
     let service = node.serve(crowd).await.unwrap();
     let restarted = service.restart_plugin("Crowd").await;
-    assert!(matches!(restarted, Err(ServiceError::Panicked(_))), "{restarted:?}");
+    assert_matches!(restarted, Err(ServiceError::Panicked(_)));
     assert_rejected(&near).await;
     until("the service accepts calls again", || service.accepts_calls()).await;
     assert_served(&near).await;

@@ -1,5 +1,6 @@
 //! Service start and stop: explicit stops, cancellation midway, and node shutdown.
 
+use std::assert_matches;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
@@ -181,7 +182,7 @@ async fn service_does_not_start_on_a_node_that_leaves() {
         }
     });
     let refused = service.plugin(Slow { counts: counts.clone(), fails: 0 }).launch_on(&node);
-    assert!(matches!(refused, Err(ServiceError::NodeStopped)), "{refused:?}");
+    assert_matches!(refused, Err(ServiceError::NodeStopped));
     let shutdown = leaving.lock().unwrap().take().unwrap();
     shutdown.await.unwrap();
     assert!(node.service("Sums").is_none() && node.local_services().is_empty());
@@ -189,7 +190,7 @@ async fn service_does_not_start_on_a_node_that_leaves() {
     sleep(10 * SECOND).await;
     assert_eq!(counts.starts.load(SeqCst), 0);
     let late = node.serve(Service::new(Plain::new())).await;
-    assert!(matches!(late, Err(ServiceError::NodeStopped)), "{late:?}");
+    assert_matches!(late, Err(ServiceError::NodeStopped));
 }
 
 /// If a node leaves while its services start, all started plugins are stopped.
@@ -252,7 +253,7 @@ fn service_needs_a_runtime_to_start() {
     let (node, caller) =
         runtime.block_on(async { (site.node("server").await, site.node("caller").await) });
     let refused = Service::new(Plain::new()).launch_on(&node).unwrap_err();
-    assert!(matches!(refused, ServiceError::NoRuntime), "{refused}");
+    assert_matches!(refused, ServiceError::NoRuntime, "{refused}");
     let far = SumsClient::new(&caller);
     assert!(node.service("Sums").is_none());
     runtime.block_on(async {

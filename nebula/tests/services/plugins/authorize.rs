@@ -1,5 +1,7 @@
 //! Tests the `Authorize` plugin.
 
+use std::assert_matches;
+
 use nebula::plugins::{Authorize, Rule, Who};
 use nebula::prelude::*;
 use nebula::{Executed, Status};
@@ -10,7 +12,7 @@ use crate::services::plugins::local_and_remote::{Fixture, refused};
 /// Makes a call that must be denied, and returns its status.
 async fn denied(client: &SumsClient) -> Status {
     let denied = client.add(1.0, 2.0).await.unwrap_err();
-    assert!(matches!(denied, CallError::Denied(_)), "{denied:?}");
+    assert_matches!(denied, CallError::Denied(_));
     assert_eq!(denied.executed(), Executed::No);
     denied.denial().unwrap().clone()
 }

@@ -1,5 +1,6 @@
 //! Tests the `Cache` plugin.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
 use std::time::Duration;
@@ -193,7 +194,7 @@ async fn single_flight_runs_equal_concurrent_calls_once_unless_the_first_fails()
         told.sort_unstable();
         assert_eq!(told, [2, 3, 4]);
         assert!(began.elapsed() < 3 * SECOND, "no call waits for more than one other call");
-        assert!(matches!(client.slow(2).await, Ok(2..=4)), "the reply is cached");
+        assert_matches!(client.slow(2).await, Ok(2..=4), "the reply is cached");
         handle.clear();
     }
 }

@@ -1,5 +1,6 @@
 //! Tests by which request headers the replies of the `Cache` plugin vary.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
 use std::time::Duration;
@@ -157,5 +158,5 @@ async fn header_that_defeats_the_cache_is_logged_once() {
         shop.count_queries(&["tenant", "request-id"]).await;
     }
     let warnings = log.lines("Cache::ignore");
-    assert!(matches!(&warnings[..], [only] if only.contains("request-id")), "{warnings:?}");
+    assert_matches!(&warnings[..], [only] if only.contains("request-id"), "{warnings:?}");
 }

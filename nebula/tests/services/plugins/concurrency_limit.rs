@@ -1,5 +1,6 @@
 //! Tests the `ConcurrencyLimit` plugin.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use nebula::plugin::{Around, Plugin, Refusal};
@@ -87,12 +88,12 @@ async fn concurrency_limit_admits_the_next_call_after_a_success_error_panic_or_t
     for client in both.each() {
         client.add(1.0, 2.0).await.unwrap();
         assert!(client.divide(1.0, 0.0).await.is_err());
-        assert!(matches!(client.add(7.0, 0.0).await, Err(CallError::Denied(_))));
+        assert_matches!(client.add(7.0, 0.0).await, Err(CallError::Denied(_)));
         // The plugin has panicked, and the method has not run.
-        assert!(matches!(client.add(8.0, 0.0).await, Err(CallError::Denied(_))));
-        assert!(matches!(client.fail().await, Err(CallError::Panicked { .. })));
+        assert_matches!(client.add(8.0, 0.0).await, Err(CallError::Denied(_)));
+        assert_matches!(client.fail().await, Err(CallError::Panicked { .. }));
         let late = client.wait().timeout(SECOND).await;
-        assert!(matches!(late, Err(CallError::Deadline(_))), "{late:?}");
+        assert_matches!(late, Err(CallError::Deadline(_)));
         passes(client).await;
     }
 }

@@ -1,5 +1,6 @@
 //! Tests the `Timeout` plugin.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use nebula::Executed;
@@ -20,7 +21,7 @@ async fn timeout_plugin_stops_a_method_at_its_time_limit() {
         let late = client.wait().timeout(10 * SECOND).await.unwrap_err();
         let took = began.elapsed();
         assert!((2 * SECOND..3 * SECOND).contains(&took), "{took:?}");
-        assert!(matches!(late, CallError::Deadline(_)), "{late:?}");
+        assert_matches!(late, CallError::Deadline(_));
         assert_eq!(late.executed(), Executed::Yes);
         let text = late.to_string();
         assert!(
@@ -30,7 +31,7 @@ async fn timeout_plugin_stops_a_method_at_its_time_limit() {
         // The caller's own deadline still applies.
         let began = Instant::now();
         let late = client.wait().timeout(SECOND).await.unwrap_err();
-        assert!(matches!(late, CallError::Deadline(_)), "{late:?}");
+        assert_matches!(late, CallError::Deadline(_));
         assert!(began.elapsed() < 2 * SECOND);
         assert!(late.to_string().contains("timed out waiting for a reply"), "{late}");
     }

@@ -1,5 +1,6 @@
 //! Tests `TowerPlugin`, which runs layers of `tower`.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
 use std::task::{Context, Poll};
@@ -109,7 +110,7 @@ async fn tower_layer_can_observe_answer_reject_and_time_out_calls() {
         assert_eq!(refused.executed(), Executed::No);
         assert!(format!("{refused:#}").contains("no sevens"), "{refused:#}");
         let busy = client.add(8.0, 0.0).await.unwrap_err();
-        assert!(matches!(busy, CallError::Overloaded { .. }), "{busy:?}");
+        assert_matches!(busy, CallError::Overloaded { .. });
         assert_eq!(client.add(9.0, 0.0).await.unwrap(), 99.0);
         assert!(both.notes.take().is_empty(), "nothing ran");
 
@@ -120,7 +121,7 @@ async fn tower_layer_can_observe_answer_reject_and_time_out_calls() {
         let began = Instant::now();
         let late = client.wait().timeout(10 * SECOND).await.unwrap_err();
         assert_eq!((began.elapsed().as_secs(), late.executed()), (2, Executed::Yes), "{late:?}");
-        assert!(matches!(client.fail().await, Err(CallError::Panicked { .. })));
+        assert_matches!(client.fail().await, Err(CallError::Panicked { .. }));
     }
 }
 

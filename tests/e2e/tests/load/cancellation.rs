@@ -1,5 +1,6 @@
 //! Calls that are cancelled at any point leak nothing.
 
+use std::assert_matches;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -94,7 +95,7 @@ async fn assert_all_slots_are_free(site: &Site) {
             .await;
             assert_eq!(keeper.count().running, MAX_CONCURRENT, "on {}", server.name());
             let error = one().await.unwrap_err();
-            assert!(matches!(error, CallError::Overloaded { .. }), "{error:#}");
+            assert_matches!(error, CallError::Overloaded { .. }, "{error:#}");
             for answer in calls.join_all().await {
                 assert_eq!(answer, Ok(2));
             }

@@ -1,5 +1,6 @@
 //! Repeated calls of each kind leak no memory. Uses an in-memory network and a paused clock.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -94,7 +95,7 @@ async fn calls_leave_nothing_on_the_heap() {
     assert_no_leak("cancelled", CALLS, &site, give_up).await;
     let late = async |shop: ShopClient| {
         let late = shop.write(1, 50 * MS).timeout(10 * MS).await;
-        assert!(matches!(late, Err(CallError::Deadline(_))));
+        assert_matches!(late, Err(CallError::Deadline(_)));
     };
     fill_samples(&site).await;
     assert_no_leak("late", CALLS, &site, late).await;

@@ -1,6 +1,7 @@
 //! A service under twice the load that it can handle keeps its throughput, and sheds the excess
 //! calls immediately.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use e2e::{Figures, row};
@@ -75,7 +76,7 @@ async fn service_under_double_load_keeps_its_throughput_and_sheds_the_rest_immed
                 done.push(elapsed);
             }
             Err(error) => {
-                assert!(matches!(error, CallError::Overloaded { .. }), "{error:#}");
+                assert_matches!(error, CallError::Overloaded { .. }, "{error:#}");
                 assert_eq!(error.executed(), Executed::No);
                 refused.push(elapsed);
             }

@@ -4,6 +4,7 @@
 //! The callers' outcomes are compared with the servers' logs. Each test prints its measurements as
 //! a table row. The measurements are not asserted here, because they depend on the machine.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use e2e::{
@@ -276,7 +277,7 @@ async fn server_under_double_load_rejects_calls_as_overloaded_without_running_th
     );
     let mut refused = 0;
     for error in outcomes.iter().filter_map(|outcome| outcome.result.as_ref().err()) {
-        assert!(matches!(error, CallError::Overloaded { .. }), "{error:#}");
+        assert_matches!(error, CallError::Overloaded { .. }, "{error:#}");
         assert_eq!(error.executed(), Executed::No, "{error:#}");
         refused += 1;
     }

@@ -3,6 +3,7 @@
 //! No test depends on timing: each step waits for its condition with a long timeout, and an oracle
 //! compares the results of the callers with the logs of the servers.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -103,10 +104,7 @@ async fn idempotent_calls_survive_a_kill_and_others_run_at_most_once() {
     for outcome in failed {
         let error = outcome.result.as_ref().unwrap_err();
         assert!(!outcome.idempotent, "{outcome:?}");
-        assert!(
-            matches!(error, CallError::Disconnected(_) | CallError::Deadline(_)),
-            "{outcome:?}"
-        );
+        assert_matches!(error, CallError::Disconnected(_) | CallError::Deadline(_), "{outcome:?}");
         assert_eq!(error.executed(), Executed::Unknown, "{outcome:?}");
     }
 }
@@ -134,7 +132,7 @@ async fn calls_avoid_a_suspected_frozen_node_until_it_continues() {
     let (call, start) = (site.call(), Instant::now());
     let error = ledger.add(call).to(id).timeout(SECOND).await.unwrap_err();
     let elapsed = start.elapsed();
-    assert!(matches!(error, CallError::Deadline(_)), "{error:#}");
+    assert_matches!(error, CallError::Deadline(_), "{error:#}");
     assert_eq!(error.executed(), Executed::Unknown, "{error:#}");
     assert!(elapsed >= SECOND && elapsed < 2 * SECOND, "{elapsed:?}");
     let alone = Outcome { call, idempotent: false, elapsed, result: Err(error) };
@@ -144,7 +142,7 @@ async fn calls_avoid_a_suspected_frozen_node_until_it_continues() {
     assert_eq!(all.ok().map(|who| who.name.as_str()).collect::<Vec<_>>(), ["s2"]);
     let (silent, error) = all.failures().next().unwrap();
     assert!(silent.id == id && error.executed() == Executed::Unknown, "{silent}: {error:#}");
-    assert!(matches!(error, CallError::Deadline(_) | CallError::Disconnected(_)), "{error:#}");
+    assert_matches!(error, CallError::Deadline(_) | CallError::Disconnected(_), "{error:#}");
 
     traffic.more(200).await;
     frozen.thaw().await;
@@ -175,7 +173,7 @@ async fn calls_avoid_a_suspected_frozen_node_until_it_continues() {
         assert!(outcome.result.is_ok() && outcome.elapsed < 3 * SECOND, "{outcome:?}");
     }
     for error in once.iter().flatten().filter_map(|outcome| outcome.result.as_ref().err()) {
-        assert!(matches!(error, CallError::Deadline(_) | CallError::Disconnected(_)), "{error:#}");
+        assert_matches!(error, CallError::Deadline(_) | CallError::Disconnected(_), "{error:#}");
         assert_eq!(error.executed(), Executed::Unknown, "{error:#}");
     }
     site.judge(&[callers.concat(), once.concat(), vec![alone]].concat());

@@ -4,6 +4,7 @@
 //! The handlers wait at a gate, so the order of events is deterministic: all five handlers start,
 //! then two servers fail, and then the first reply arrives. No test depends on timing.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -211,7 +212,7 @@ fn expect_missing_replies(
                 expect_written(five, call, &node.name);
             }
             Err(error) => {
-                assert!(matches!(error, CallError::Deadline(_)), "{node}: {error:#}");
+                assert_matches!(error, CallError::Deadline(_), "{node}: {error:#}");
                 assert_eq!(error.executed(), Executed::Unknown, "{node}: {error:#}");
                 assert!(pair.contains(&&*node.name), "{node}: {error:#}");
                 assert!(*elapsed >= time, "{node} after {elapsed:?}");

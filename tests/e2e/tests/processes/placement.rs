@@ -1,6 +1,7 @@
 //! Location transparency: the same service runs in a client without a node, on the calling node, on
 //! an in-memory network, and in real processes.
 
+use std::assert_matches;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
@@ -45,7 +46,7 @@ async fn check(site: &Site, ledger: &LedgerClient, places: usize) {
     let wait = Duration::from_secs(3600);
     let late = ledger.add_slowly(site.call(), wait).timeout(Duration::from_millis(300)).await;
     let late = late.unwrap_err();
-    assert!(matches!(late, CallError::Deadline(_)), "{late:?}");
+    assert_matches!(late, CallError::Deadline(_));
     assert_ne!(late.executed(), Executed::No);
 
     let all = ledger.whoami().all().await.unwrap();

@@ -230,6 +230,8 @@ fn excerpt(history: &History, requests: impl Iterator<Item = RequestId>) -> Stri
 }
 
 mod tests {
+    use std::assert_matches;
+
     use futures_util::FutureExt as _;
 
     use super::*;
@@ -266,6 +268,6 @@ mod tests {
         };
         let mut report = Report::new(&[FIXED]);
         report.run_witness(&FIXED);
-        assert!(matches!(&*report.problems, [only] if only.contains("passes AtMostOnce")));
+        assert_matches!(&*report.problems, [only] if only.contains("passes AtMostOnce"));
     }
 }

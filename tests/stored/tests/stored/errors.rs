@@ -1,5 +1,6 @@
 //! Errors that a program has serialized.
 
+use std::assert_matches;
 use std::error::Error as _;
 use std::{fs, io};
 
@@ -31,8 +32,8 @@ fn errors_keep_their_kinds_and_causes() {
         assert_eq!(errors.remote.to_string(), "cannot open");
         assert_eq!(errors.remote.source().unwrap().to_string(), "no file");
         assert_eq!(errors.io.kind(), io::ErrorKind::TimedOut);
-        assert!(matches!(errors.no_provider, CallError::NoProvider(_)));
-        assert!(matches!(errors.denied, CallError::Denied(_)));
+        assert_matches!(errors.no_provider, CallError::NoProvider(_));
+        assert_matches!(errors.denied, CallError::Denied(_));
         assert_eq!(errors.denied.executed(), Executed::No);
         assert_eq!(errors.denied.denial(), Some(&Status::unauthorized("Log in first")));
     }

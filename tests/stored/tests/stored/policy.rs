@@ -1,5 +1,7 @@
 //! `policy.toml`, the access policy.
 
+use std::assert_matches;
+
 use nebula::prelude::*;
 use nebula::trust::{PolicyMode, PolicyStatus, Role};
 use stored::{PATIENCE, Samples, read, sample};
@@ -44,7 +46,7 @@ async fn policy_grants_and_denies_to_own_and_mapped_identities() {
     assert_eq!(StockClient::new(&ops).purge().await, Ok(()));
     for caller in [&web, &guest] {
         let error = StockClient::new(caller).purge().await.unwrap_err();
-        assert!(matches!(error, CallError::Denied(_)), "{error:?}");
+        assert_matches!(error, CallError::Denied(_));
         assert_eq!(error.executed(), Executed::No);
     }
     assert!(web.serve(Shelf).await.is_err());
@@ -55,7 +57,7 @@ async fn policy_grants_and_denies_to_own_and_mapped_identities() {
     assert!(ops.publish(price(1)).await.is_err());
 
     assert!(ops.cluster().samples(db.id(), None, None).await.is_ok());
-    assert!(matches!(web.cluster().samples(db.id(), None, None).await, Err(CallError::Denied(_))));
+    assert_matches!(web.cluster().samples(db.id(), None, None).await, Err(CallError::Denied(_)));
     for node in [guest, ops, web, db] {
         node.shutdown().await.unwrap();
     }

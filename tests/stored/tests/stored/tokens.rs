@@ -1,5 +1,7 @@
 //! The tokens from which leaves start.
 
+use std::assert_matches;
+
 use nebula::nodes::node;
 use nebula::prelude::*;
 use nebula::trust::{Role, Token, TrustError};
@@ -19,7 +21,7 @@ fn token_keeps_its_identity_seeds_and_checksum() {
         assert_eq!((&*id.realm, id.role, &*id.name), (realm, Role::Leaf, "till-1"));
         assert_eq!(token.seeds(), seeds);
         assert_eq!(token.expose(), text);
-        assert!(matches!(text[..text.len() - 8].parse::<Token>(), Err(TrustError::Token(_))));
+        assert_matches!(text[..text.len() - 8].parse::<Token>(), Err(TrustError::Token(_)));
     }
 }
 

@@ -6,6 +6,7 @@
     any(target_arch = "x86_64", target_arch = "aarch64")
 ))]
 
+use std::assert_matches;
 use std::collections::HashSet;
 use std::thread;
 use std::time::{Duration, Instant, SystemTime};
@@ -73,7 +74,7 @@ fn clocks_are_stopped_only_in_a_run() {
     };
     let year_2030 = SystemTime::UNIX_EPOCH + Duration::from_secs(1_893_456_000);
     assert_eq!(replay::run(1, measure), (year_2030, true, true));
-    assert!(matches!(measure(), (_, false, false)));
+    assert_matches!(measure(), (_, false, false));
 }
 
 #[test]

@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use super::*;
 use crate::zones::LoadError;
 use crate::zones::load::MAX_BYTES;
@@ -217,7 +219,7 @@ fn invalid_utf8_is_rejected_with_its_line() {
 fn missing_or_oversized_files_are_rejected() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("data.tab");
-    assert!(matches!(Table::load(&path), Err(LoadError::Read { .. })));
+    assert_matches!(Table::load(&path), Err(LoadError::Read { .. }));
     std::fs::File::create(&path).unwrap().set_len(MAX_BYTES + 1).unwrap();
-    assert!(matches!(Table::load(&path), Err(LoadError::TooLong { limit: MAX_BYTES, .. })));
+    assert_matches!(Table::load(&path), Err(LoadError::TooLong { limit: MAX_BYTES, .. }));
 }

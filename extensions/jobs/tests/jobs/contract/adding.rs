@@ -1,5 +1,6 @@
 //! Unique jobs, bulk inserts and schedules.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime};
 
@@ -56,7 +57,7 @@ async fn outcome_reports_a_failed_job_that_holds_the_unique_key(store: Backend) 
 async fn bulk_insert_stores_all_jobs_in_order_or_none(store: Backend) {
     let site = store.queue().await;
     let invalid = site.jobs.add_all([site.add("a"), site.add("b").attempts(0)]).await;
-    assert!(matches!(&invalid, Err(JobsError::Invalid(why)) if why.contains("index 1")));
+    assert_matches!(&invalid, Err(JobsError::Invalid(why)) if why.contains("index 1"));
     assert_eq!((site.jobs.add_all([]).await, site.ids().await), (Ok(vec![]), vec![]));
 
     let ids = site.jobs.add_all((0..20).map(|n| site.add(&n.to_string()).key("k"))).await.unwrap();

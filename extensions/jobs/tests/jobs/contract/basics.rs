@@ -1,5 +1,6 @@
 //! Enqueuing, running, retrying, recurring jobs and shutdown.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime};
 
@@ -225,7 +226,7 @@ async fn invalid_job_is_rejected_and_not_stored(store: Backend) {
         jobs.cron("a", "every day", "UTC", step()).await,
         jobs.cron("a", "0 8 * * *", "Berlin", step()).await,
     ] {
-        assert!(matches!(result, Err(JobsError::Invalid(_))), "{result:?}");
+        assert_matches!(result, Err(JobsError::Invalid(_)));
     }
     assert_eq!(site.ids().await, [0; 0]);
     site.add("a").after(Duration::MAX).attempts(u32::MAX).await.unwrap();

@@ -1,5 +1,6 @@
 //! Jobs of actors and tenants, debouncing, and the retry budget.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -168,7 +169,7 @@ async fn debounced_job_runs_with_the_newest_arguments_after_each_change(store: B
     site.job_in(second, JobState::Failed).await;
     now("after the failure").await.unwrap();
     site.runs.expect("after the failure").await.succeed();
-    assert!(matches!(now("ordered").key("k").await, Err(JobsError::Invalid(_))));
+    assert_matches!(now("ordered").key("k").await, Err(JobsError::Invalid(_)));
 }
 
 async fn retries_of_a_failing_method_leave_slots_for_new_jobs(store: Backend) {
@@ -209,7 +210,7 @@ async fn job_inherits_only_the_chosen_headers(store: Backend) {
         assert_eq!((inner.cx.header("tenant"), inner.cx.header("token")), (Some(tenant), None));
     }
     let invalid = store.connect(&site.node).inherit_header("no spaces").await;
-    assert!(matches!(invalid, Err(JobsError::Invalid(_))));
+    assert_matches!(invalid, Err(JobsError::Invalid(_)));
 }
 
 async fn each_tenant_has_its_own_unique_and_debounce_keys(store: Backend) {

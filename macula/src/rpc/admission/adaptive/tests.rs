@@ -1,5 +1,6 @@
 //! What the simulation's pool does not model: late timers, parked calls and wrong limits.
 
+use std::assert_matches;
 use std::collections::VecDeque;
 
 use super::capacity::Capacity;
@@ -197,7 +198,7 @@ fn method_that_keeps_most_of_its_goodput_is_not_limited() {
 fn call_that_has_waited_long_takes_a_free_slot() {
     let mut limiter = saturated_trial();
     limiter.end(at(1600), ticket(1, at(1000)), Outcome::Completed);
-    assert!(matches!(limiter.next_decision(at(1600)), Some(((), Ok(_)))));
+    assert_matches!(limiter.next_decision(at(1600)), Some(((), Ok(_))));
 }
 
 #[test]

@@ -1,5 +1,7 @@
 //! An adaptive gate with real tasks. The simulation covers the limiter's decisions.
 
+use std::assert_matches;
+
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout_at};
@@ -43,7 +45,7 @@ async fn only_the_overloaded_method_is_limited_and_cancelled_calls_leak_nothing(
     assert_eq!((gate.running(), gate.queued()), (0, 0));
     sleep(10 * TIMEOUT).await;
     let call = gate.admit(|| (Flow { method: 1, ..Flow::default() }, TIMEOUT));
-    assert!(matches!(call, Admission::Admitted(_)));
+    assert_matches!(call, Admission::Admitted(_));
     assert_eq!(gate.adaptive_limit(1), None, "the limit must be removed after the overload");
 }
 

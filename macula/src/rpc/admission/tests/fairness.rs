@@ -1,5 +1,7 @@
 //! Eviction from a full queue.
 
+use std::assert_matches;
+
 use super::*;
 
 fn admit(gate: &Arc<Gate>, priority: Priority, caller: u64) -> Admission {
@@ -18,9 +20,9 @@ async fn heavy_caller_is_evicted_only_under_sustained_overload_and_order_is_kept
     let gate = Gate::new(1, 4);
     let running = admitted(&gate);
     let mut heavy = Vec::from_iter((0..4).map(|_| waiting(admit(&gate, Priority::Normal, 1))));
-    assert!(matches!(admit(&gate, Priority::Normal, 2), Admission::Rejected(_)), "a burst");
+    assert_matches!(admit(&gate, Priority::Normal, 2), Admission::Rejected(_), "a burst");
     tokio::time::sleep(Duration::from_secs(2)).await;
-    assert!(matches!(admit(&gate, Priority::Normal, 1), Admission::Rejected(_)));
+    assert_matches!(admit(&gate, Priority::Normal, 1), Admission::Rejected(_));
     let quiet = waiting(admit(&gate, Priority::Normal, 2));
     heavy.retain_mut(|turn| turn.now_or_never().is_none());
     assert_eq!((heavy.len(), gate.queued()), (3, 4));
@@ -37,6 +39,6 @@ async fn static_gate_evicts_nothing() {
     gate.make_static();
     let _running = admitted(&gate);
     let mut low = waiting(admit(&gate, Priority::Low, 1));
-    assert!(matches!(admit(&gate, Priority::High, 1), Admission::Rejected(_)));
+    assert_matches!(admit(&gate, Priority::High, 1), Admission::Rejected(_));
     assert!(poll!(&mut low).is_pending());
 }

@@ -1,5 +1,7 @@
 //! Tests that calls are queued only if they would get a slot in time.
 
+use std::assert_matches;
+
 use super::*;
 
 /// Runs enough calls to fill a new gate's initial sample. Each call holds its slot for `hold_time`.
@@ -42,8 +44,8 @@ async fn queue_rejects_calls_that_cannot_finish_in_time() {
     let wide = Gate::new(10, 100);
     sample_hold_time(&wide, 100 * MS).await;
     let running: Vec<_> = (0..10).map(|_| admitted(&wide)).collect();
-    assert!(matches!(wide.enter_for(|| 12 * MS), Entry::Refused { .. }));
-    assert!(matches!(wide.enter_for(|| 13 * MS), Entry::Queued(_)));
+    assert_matches!(wide.enter_for(|| 12 * MS), Entry::Refused { .. });
+    assert_matches!(wide.enter_for(|| 13 * MS), Entry::Queued(_));
     drop(running);
 }
 
@@ -53,7 +55,7 @@ async fn queue_rejects_no_calls_when_samples_are_few_or_stale() {
     for calls in 0..8 {
         let running = admitted(&gate);
         let entry = gate.enter_for(|| 150 * MS);
-        assert!(matches!(entry, Entry::Queued(_)), "after {calls} finished calls");
+        assert_matches!(entry, Entry::Queued(_), "after {calls} finished calls");
         drop(entry);
         tokio::time::advance(100 * MS).await;
         drop(running);
@@ -64,21 +66,21 @@ async fn queue_rejects_no_calls_when_samples_are_few_or_stale() {
         let running = admitted(&gate);
         tokio::time::advance(100 * MS).await;
         if [1, 20, 50].contains(&calls) {
-            assert!(matches!(gate.enter_for(|| 150 * MS), Entry::Refused { .. }), "{calls} more");
+            assert_matches!(gate.enter_for(|| 150 * MS), Entry::Refused { .. }, "{calls} more");
         }
         drop(running);
     }
     // The first of these calls starts before the gate requests a new sample.
     for calls in 0..=8 {
         let running = admitted(&gate);
-        assert!(matches!(gate.enter_for(|| 150 * MS), Entry::Queued(_)), "{calls} later");
+        assert_matches!(gate.enter_for(|| 150 * MS), Entry::Queued(_), "{calls} later");
         tokio::time::advance(MS).await;
         drop(running);
     }
     // The outdated estimate has been replaced.
     let running = admitted(&gate);
-    assert!(matches!(gate.enter_for(|| 3 * MS), Entry::Queued(_)));
-    assert!(matches!(gate.enter_for(|| 2 * MS), Entry::Refused { .. }));
+    assert_matches!(gate.enter_for(|| 3 * MS), Entry::Queued(_));
+    assert_matches!(gate.enter_for(|| 2 * MS), Entry::Refused { .. });
     drop(running);
 }
 

@@ -11,6 +11,7 @@
 //! pruning, and no symmetry reduction. The number of visited states is checked against a
 //! combinatorial formula.
 
+use std::assert_matches;
 use std::fmt::Debug;
 
 use crate::call::error::candidate_report::NoTarget;
@@ -255,7 +256,7 @@ fn quorum_matches_the_model_for_up_to_seven_nodes() {
 #[test]
 fn first_matches_the_model_for_up_to_seven_nodes() {
     let empty = Strategy::first(0);
-    assert!(matches!(empty, Err(FirstError::NoTarget(given)) if given == why()));
+    assert_matches!(empty, Err(FirstError::NoTarget(given)) if given == why());
     for count in 1..=NODES {
         let machine = Strategy::first(count).unwrap();
         let seen = Walk::all(&machine, FirstModel, count);

@@ -1,5 +1,7 @@
 mod accounting;
 
+use std::assert_matches;
+
 use proptest::prelude::*;
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
@@ -127,7 +129,7 @@ fn every_candidate_is_tried_before_a_new_round() {
             (RetryDecision::TryNext, RetryDecision::TryNext),
             "round {round}"
         );
-        assert!(matches!(step(), RetryDecision::NewRound { after } if after <= BACKOFF_CAP));
+        assert_matches!(step(), RetryDecision::NewRound { after } if after <= BACKOFF_CAP);
     }
 }
 
@@ -251,7 +253,7 @@ fn failover_after_a_rejection_takes_nothing_from_the_retry_budget() {
     }
     // Trying the same nodes again counts as a retry, whatever the reason.
     let step = call.on_failure(rejection, LONG, &budget, &mut rng);
-    assert!(matches!(step, RetryDecision::NewRound { .. }), "{step:?}");
+    assert_matches!(step, RetryDecision::NewRound { .. });
     assert_ne!(call.machine.limit(), Some(RetryLimit::Budget));
     assert_eq!(
         call.on_failure(failed(Executed::No), LONG, &budget, &mut rng),

@@ -1,5 +1,7 @@
 //! The attempts of one call: batches, samples, keys, hedges and retries.
 
+use std::assert_matches;
+
 use super::*;
 use crate::contract::info::sticky_key::StickyKey;
 
@@ -59,7 +61,7 @@ fn large_cluster_is_sampled_unless_it_has_rules() {
     let mut caller = Caller::new(100);
     caller.nodes[70].is_local = true;
     for _ in 0..5 {
-        assert!(matches!(choose(&caller), (70, 8 | 9)), "the sample includes the local node");
+        assert_matches!(choose(&caller), (70, 8 | 9), "the sample includes the local node");
     }
     caller.nodes[0].preference = 1;
     assert_eq!(choose(&caller), (70, 100));

@@ -1,5 +1,7 @@
 //! Which outcomes eject an instance, for which calls, and for how long they are remembered.
 
+use std::assert_matches;
+
 use super::*;
 
 impl Caller {
@@ -39,7 +41,7 @@ fn last_resort_call_that_fails_after_the_ejection_ejects_again() {
     let time = caller.repeat(0, Lost, true).unwrap();
     let ticket = caller.begin(0);
     caller.now += time;
-    assert!(matches!(caller.end(0, ticket, Lost), Some(HealthChange::Ejected(..))));
+    assert_matches!(caller.end(0, ticket, Lost), Some(HealthChange::Ejected(..)));
 }
 
 #[test]

@@ -1,3 +1,4 @@
+use std::assert_matches;
 use std::collections::BTreeMap;
 
 use macula::directory::{MAX_NODE_NAME_BYTES, MAX_TAG_BYTES, MAX_TAGS};
@@ -81,7 +82,7 @@ fn check_rejects_unknown_names_and_tags_anywhere_in_a_selector() {
     }
     for selector in ["@x", "!@x", "&db !@x", r#"@"nebula@x""#, r#"@db | @"nebula@x""#] {
         let refused = four().check(&parse(selector).unwrap()).unwrap_err();
-        assert!(matches!(refused, UnknownInSelector::Node { .. }), "{selector}: {refused}");
+        assert_matches!(refused, UnknownInSelector::Node { .. }, "{selector}: {refused}");
     }
 }
 
@@ -113,7 +114,7 @@ fn check_suggests_the_most_similar_name_or_tag() {
 
     let error = Topology::new().check(&tag("db")).unwrap_err().to_string();
     assert_eq!(error, "no configured node has the tag `db` (tags: none are configured)");
-    assert!(matches!(Topology::new().check(&node("a")), Err(UnknownInSelector::Node { .. })));
+    assert_matches!(Topology::new().check(&node("a")), Err(UnknownInSelector::Node { .. }));
 }
 
 #[test]

@@ -131,17 +131,13 @@ pub(crate) fn locate(json: &str, error: &serde_json::Error) -> (String, String) 
     let line = error.line();
     let column = error.column();
     let text = error.to_string();
-    let reason = text.strip_suffix(&format!(" at line {line} column {column}")).unwrap_or(&text);
+    let reason = text.trim_suffix(&format!(" at line {line} column {column}"));
     let lines = json.split_inclusive('\n').take(line.saturating_sub(1));
     let end = json.floor_char_boundary(lines.map(str::len).sum::<usize>() + column);
     let prefix = json.get(..end).unwrap_or_default().trim_end();
     // A value of the wrong type is rejected before it is consumed. A validation error, such as from
     // `try_from`, is reported after the comma that follows the item.
-    let prefix = if reason.starts_with("invalid type") {
-        prefix
-    } else {
-        prefix.strip_suffix(',').unwrap_or(prefix)
-    };
+    let prefix = if reason.starts_with("invalid type") { prefix } else { prefix.trim_suffix(',') };
     (path_at_end(prefix), reason.to_owned())
 }
 

@@ -199,6 +199,8 @@ impl Follower {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::events::wire::leaf_protocol::Continuity;
 
@@ -221,7 +223,7 @@ mod tests {
             wall: SystemTime::UNIX_EPOCH + seconds * SECOND,
         };
         let mut follower = Follower::new(at(0));
-        assert!(matches!(follower.request(HUB, 1, at(0)), (None, None)));
+        assert_matches!(follower.request(HUB, 1, at(0)), (None, None));
         let kind = follower.on_page(&page(1, 1), at(0));
         assert_eq!(kind, Some(PageKind::Initial));
         (follower, at)

@@ -281,6 +281,8 @@ impl Uploader {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     const HUB: NodeId = NodeId::from_bytes([1; 32]);
@@ -329,8 +331,8 @@ mod tests {
         ] {
             let (mut uploader, now) = start(false);
             let step = uploader.on_upload(Err(RpcError::Disconnected), now, now);
-            assert!(matches!(step, Step::Retry(..)));
-            assert!(matches!(uploader.on_close(Err(RpcError::Draining)), Step::Retry(..)));
+            assert_matches!(step, Step::Retry(..));
+            assert_matches!(uploader.on_close(Err(RpcError::Draining)), Step::Retry(..));
             assert_eq!(uploader.next_request(OTHER_HUB, now), Request::Close(SESSION));
             assert_eq!(uploader.on_close(Ok(last)), Step::Continue);
             assert_eq!(reopen(&mut uploader, OTHER_HUB, now), skips_groups);
@@ -357,7 +359,7 @@ mod tests {
         let upload = Request::Upload { session: 7, skips_groups: false, previous_age: None };
         assert_eq!(uploader.next_request(HUB, now), upload);
         let step = uploader.on_upload(Err(RpcError::Malformed("no".into())), now, now);
-        assert!(matches!(step, Step::Rejected(_)));
+        assert_matches!(step, Step::Rejected(_));
     }
 
     #[test]
@@ -366,12 +368,12 @@ mod tests {
         let (mut uploader, now) = start(true);
         assert_eq!(uploader.next_request(OTHER_HUB, now), Request::Open);
         let step = uploader.on_open(OTHER_HUB, denied());
-        assert!(matches!(step, Step::Rejected(Rejection::Denied(_))));
+        assert_matches!(step, Step::Rejected(Rejection::Denied(_)));
 
         assert!(!reopen(&mut uploader, HUB, now));
         uploader.on_upload(Err(RpcError::Disconnected), now, now);
         assert_eq!(uploader.next_request(HUB, now), Request::Open);
-        assert!(matches!(uploader.on_open(HUB, denied()), Step::Retry(..)));
+        assert_matches!(uploader.on_open(HUB, denied()), Step::Retry(..));
     }
 
     #[test]

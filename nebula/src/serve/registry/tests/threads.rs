@@ -1,5 +1,6 @@
 //! Multi-threaded tests.
 
+use std::assert_matches;
 use std::sync::{Barrier, mpsc};
 use std::thread;
 use std::time::Duration;
@@ -140,7 +141,7 @@ fn insert_unique_recreates_a_removed_list() {
                     may_go.recv().unwrap();
                     domain.remove("list")
                 });
-                assert!(matches!(removed, Err(ValueError::Overtaken { .. })), "{removed:?}");
+                assert_matches!(removed, Err(ValueError::Overtaken { .. }));
             });
             has_begun.recv().unwrap();
             scope.spawn(move || inserted.send(domain.insert_unique("list", 1_u8)).unwrap());
@@ -172,7 +173,7 @@ fn nested_updates_in_opposite_orders_do_not_deadlock() {
             [cross("a", "b"), other.join().unwrap()]
         });
         for result in results {
-            assert!(matches!(result, Ok(Err(ValueError::Nested { .. }))), "{result:?}");
+            assert_matches!(result, Ok(Err(ValueError::Nested { .. })));
         }
         assert_eq!((*domain.get_or("a", 9_i64), *domain.get_or("b", 9_i64)), (1, 1));
     });
@@ -202,7 +203,7 @@ fn put_inside_an_update_overtakes_the_update_of_another_value() {
             go.send(()).unwrap();
             update.join().unwrap()
         });
-        assert!(matches!(overtaken, Err(ValueError::Overtaken { .. })), "{overtaken:?}");
+        assert_matches!(overtaken, Err(ValueError::Overtaken { .. }));
         assert_eq!(*domain.get_or("a", 9_i64), 8);
     });
 }

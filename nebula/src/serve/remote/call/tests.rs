@@ -1,4 +1,5 @@
 use std::any::TypeId;
+use std::assert_matches;
 use std::time::Duration;
 
 use nebula_codec::Format;
@@ -110,22 +111,22 @@ async fn inbound_call_decodes_its_arguments_runs_the_method_and_encodes_the_repl
 #[tokio::test]
 async fn inbound_call_fails_with_the_panic_message_when_the_method_panics() {
     let fault = run_call(0, encoded(13)).await.unwrap_err();
-    assert!(matches!(&fault, HandlerError::Panicked(why) if why.contains("unlucky")), "{fault:?}");
+    assert_matches!(&fault, HandlerError::Panicked(why) if why.contains("unlucky"));
 }
 
 #[tokio::test]
 async fn inbound_call_is_rejected_when_its_arguments_or_its_method_are_invalid() {
     for args in [vec![], vec![1, 2], vec![0xff; 32]] {
-        assert!(matches!(run_call(0, args).await, Err(HandlerError::Malformed(_))));
+        assert_matches!(run_call(0, args).await, Err(HandlerError::Malformed(_)));
     }
-    assert!(matches!(run_call(9, encoded(1)).await, Err(HandlerError::Malformed(_))));
+    assert_matches!(run_call(9, encoded(1)).await, Err(HandlerError::Malformed(_)));
 }
 
 #[test]
 fn dispatcher_rejects_the_values_of_another_method() {
     let mut values = CallValues::<Half>::new((1,), ());
     let started = Numbers.dispatch(0, &mut Input::start(cx(), &mut values));
-    assert!(matches!(started.0, DispatchResult::Unknown));
+    assert_matches!(started.0, DispatchResult::Unknown);
     let started = Numbers.dispatch(1, &mut Input::start(cx(), &mut values));
-    assert!(matches!(started.0, DispatchResult::Handler(_)));
+    assert_matches!(started.0, DispatchResult::Handler(_));
 }

@@ -1,5 +1,6 @@
 //! An error from a start keeps its typed source.
 
+use std::assert_matches;
 use std::io;
 use std::net::{TcpListener, UdpSocket};
 
@@ -25,7 +26,7 @@ async fn error_of_a_node_has_its_typed_source() {
 
     let udp = UdpSocket::bind("127.0.0.1:0").unwrap();
     let error = node().listen(udp.local_addr().unwrap()).start().await.unwrap_err();
-    assert!(matches!(error.find(), Some(StartError::Bind { .. })), "{error}");
+    assert_matches!(error.find(), Some(StartError::Bind { .. }), "{error}");
     assert_eq!(io_kind(&error), Some(io::ErrorKind::AddrInUse));
 
     let tcp = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -33,13 +34,13 @@ async fn error_of_a_node_has_its_typed_source() {
     assert_eq!(io_kind(&error), Some(io::ErrorKind::AddrInUse));
 
     let error = node().cookie("").start().await.unwrap_err();
-    assert!(matches!(error.find(), Some(StartError::Cookie(_))), "{error}");
+    assert_matches!(error.find(), Some(StartError::Cookie(_)), "{error}");
 
     let error = node().identity(dir.path()).start().await.unwrap_err();
-    assert!(matches!(error.find(), Some(StartError::Key(_))), "{error}");
+    assert_matches!(error.find(), Some(StartError::Key(_)), "{error}");
 
     let error = node().certs(dir.path()).start().await.unwrap_err();
-    assert!(matches!(error.find(), Some(StartError::Trust(_))), "{error}");
+    assert_matches!(error.find(), Some(StartError::Trust(_)), "{error}");
 
     let file = dir.path().join("node.toml");
     let error = node().config_file(&file).start().await.unwrap_err();
@@ -49,7 +50,7 @@ async fn error_of_a_node_has_its_typed_source() {
     assert!(error.find::<ConfigError>().is_some(), "{error}");
 
     let error = node().serve(Service::new(Tiny).mailbox(1)).start().await.unwrap_err();
-    assert!(matches!(error.find(), Some(ServiceError::NotKeyed(_))), "{error}");
+    assert_matches!(error.find(), Some(ServiceError::NotKeyed(_)), "{error}");
 }
 
 #[tokio::test]
@@ -57,14 +58,14 @@ async fn errors_of_voters_queues_and_bridges_stay_typed_after_conversion() {
     let realm = TestRealm::new();
     let node = realm.node("db").start().await.unwrap();
     let error = Error::from(Voter::in_memory().among(["a"]).start_on(&node).await.unwrap_err());
-    assert!(matches!(error.find(), Some(VoterError::NotAmong { .. })), "{error}");
+    assert_matches!(error.find(), Some(VoterError::NotAmong { .. }), "{error}");
 
     let error = Error::from(MemoryStore::new().connect(&node).concurrency(0).await.unwrap_err());
-    assert!(matches!(error.find(), Some(JobsError::Invalid(_))), "{error}");
+    assert_matches!(error.find(), Some(JobsError::Invalid(_)), "{error}");
 
     let bridge = Bridge::builder("", realm.node("inner"), realm.node("outer"));
     let error = Error::from(bridge.start().await.unwrap_err());
-    assert!(matches!(error.find(), Some(BridgeError::Cluster(_))), "{error}");
+    assert_matches!(error.find(), Some(BridgeError::Cluster(_)), "{error}");
     node.shutdown().await.unwrap();
 }
 

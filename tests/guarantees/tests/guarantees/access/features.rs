@@ -1,5 +1,6 @@
 //! What the access policy guards besides the suite's operations, and how it explains itself.
 
+use std::assert_matches;
 use std::sync::Arc;
 
 use futures_util::StreamExt as _;
@@ -216,14 +217,14 @@ async fn denials_explain_themselves() {
     // The first method is denied.
     assert_eq!(web.cluster().describe("Sales").await.unwrap().methods.len(), 3);
 
-    assert!(matches!(web.serve(Ledger(2)).await, Err(ServiceError::Denied(_))));
+    assert_matches!(web.serve(Ledger(2)).await, Err(ServiceError::Denied(_)));
     let started = shop.node("member/cache").serve(Ledger(2)).start().await;
     assert_has(started.unwrap_err(), "`cache` may not serve `Sales`");
     let published = web.publish(Price { item: 1, cents: 1 }).await;
-    assert!(matches!(published, Err(PublishError::Denied(_))));
-    assert!(matches!(db.subscribe::<Price>().await, Err(SubscribeError::Denied(_))));
+    assert_matches!(published, Err(PublishError::Denied(_)));
+    assert_matches!(db.subscribe::<Price>().await, Err(SubscribeError::Denied(_)));
     let worker = db.subscribe::<Price>().group("g").each(async |_| {}).await;
-    assert!(matches!(worker, Err(SubscribeError::Denied(_))));
+    assert_matches!(worker, Err(SubscribeError::Denied(_)));
 }
 
 #[tokio::test(start_paused = true)]
@@ -297,7 +298,7 @@ async fn lock_names_the_rule_that_denies_its_voters() {
     let _voter = Voter::in_memory().among(["db-1"]).start_on(&db).await.unwrap();
     shop.reload(&[&web], &POLICY.replace("voters = ['allow @db-*']", "")).await;
     let error = web.lock("report").timeout(20 * SECOND).await.unwrap_err();
-    assert!(matches!(error, nebula::lock::LockError::Denied { .. }), "{error}");
+    assert_matches!(error, nebula::lock::LockError::Denied { .. }, "{error}");
     assert_has(error, "no rule under `voters`");
 }
 

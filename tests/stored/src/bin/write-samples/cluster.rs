@@ -1,5 +1,6 @@
 //! The files of three voters with certificates and a policy, which are stopped while a lock is held.
 
+use std::assert_matches;
 use std::fs;
 use std::time::SystemTime;
 
@@ -53,7 +54,7 @@ pub(crate) async fn write(files: &Samples) {
     let holder = web.cluster().leader("invoices").await.unwrap().unwrap();
     files.write("holder", format!("{holder}\n"));
     let stopped = tokio::join!(voters[0].shutdown(), voters[1].shutdown(), voters[2].shutdown());
-    assert!(matches!(stopped, (Ok(()), Ok(()), Ok(()))), "{stopped:?}");
+    assert_matches!(stopped, (Ok(()), Ok(()), Ok(())));
     web.mesh().abort();
 
     // Only the voters are restarted.

@@ -1,5 +1,6 @@
 //! The pending jobs in the dump of each release keep their settings, and run.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use nebula::prelude::*;
@@ -256,7 +257,7 @@ async fn jobs_keep_their_denials_and_the_keys_of_their_tenants() {
     let (jobs, stock) = (&site.jobs, StockClient::new(&site.node));
     let reorder = |tenant| jobs.add(stock.reorder().header("tenant", tenant)).unique("tea");
     assert_eq!(reorder("acme").outcome().await, Ok(AddOutcome::DuplicateOfFailed(1)));
-    assert!(matches!(reorder("hooli").outcome().await, Ok(AddOutcome::Added(_))));
+    assert_matches!(reorder("hooli").outcome().await, Ok(AddOutcome::Added(_)));
     let purge = jobs.add(stock.purge().header("tenant", "initech")).unique("tea");
     assert_eq!(purge.outcome().await, Ok(AddOutcome::Duplicate(2)));
     site.node.shutdown().await.unwrap();

@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use proptest::prelude::*;
 
 use super::*;
@@ -107,7 +109,7 @@ fn quorum_counts_a_repeated_node_once() {
         FanoutMachine::<(), ()>::quorum(vec![node(1), node(2), node(1)], 2, too_few).unwrap();
     assert_eq!(*quorum.targets, [node(1), node(2)]);
     let refused = FanoutMachine::<(), ()>::quorum(vec![node(1), node(1), node(1)], 2, too_few);
-    assert!(matches!(refused.unwrap_err(), QuorumError::NoTarget(why) if why == too_few(1)));
+    assert_matches!(refused.unwrap_err(), QuorumError::NoTarget(why) if why == too_few(1));
 }
 
 /// QUO-13: of five configured nodes three are live and all answer.
@@ -128,13 +130,13 @@ fn quorum_error_is_deadline_when_nodes_report_it_before_the_caller_does() {
     let mut quorum = machine(3, 2);
     assert_eq!(quorum.on_reply(0, late(), MS, false), None);
     assert_eq!(quorum.on_reply(1, late(), MS, false), Some(FanoutDecision::CannotReach));
-    assert!(matches!(quorum.into_votes(MS, no_log), Err(QuorumError::Deadline(_))));
+    assert_matches!(quorum.into_votes(MS, no_log), Err(QuorumError::Deadline(_)));
 
     let denied = || Err(CallError::Denied(AttemptLog::default()));
     let mut quorum = machine(3, 2);
     assert_eq!(quorum.on_reply(0, denied(), MS, false), None);
     assert_eq!(quorum.on_reply(1, denied(), MS, false), Some(FanoutDecision::CannotReach));
-    assert!(matches!(quorum.into_votes(MS, no_log), Err(QuorumError::NotReached(_))));
+    assert_matches!(quorum.into_votes(MS, no_log), Err(QuorumError::NotReached(_)));
 }
 
 #[test]
@@ -142,7 +144,7 @@ fn quorum_ignores_results_after_the_deadline() {
     let mut quorum = machine(1, 1);
     quorum.on_deadline();
     assert_eq!(quorum.on_reply(0, Ok(0), MS, true), None);
-    assert!(matches!(quorum.into_votes(MS, no_log), Err(QuorumError::Deadline(_))));
+    assert_matches!(quorum.into_votes(MS, no_log), Err(QuorumError::Deadline(_)));
 }
 
 proptest! {
@@ -182,7 +184,7 @@ fn joint_quorum_needs_a_quorum_of_each_set() {
         quorum.into_votes(MS, no_log)
     };
     assert_eq!(finish(Ok(3), true).unwrap().total(), 6);
-    assert!(matches!(finish(Ok(3), false), Err(QuorumError::NotReached(_))));
+    assert_matches!(finish(Ok(3), false), Err(QuorumError::NotReached(_)));
     let timeout = Err(CallError::Deadline(AttemptLog::default()));
-    assert!(matches!(finish(timeout, true), Err(QuorumError::Deadline(_))));
+    assert_matches!(finish(timeout, true), Err(QuorumError::Deadline(_)));
 }

@@ -1,5 +1,7 @@
 //! The states through which a race passes, in scripted calls.
 
+use std::assert_matches;
+
 use macula::rpc::Progress::{Sent, StalledBeyond, Unresponsive, Unsent};
 
 use super::*;
@@ -168,7 +170,7 @@ fn first_attempt_after_a_pause_waits_for_a_ping_unless_it_is_keyed() {
 fn rival_that_was_rejected_is_tried_again_in_a_new_round() {
     let mut model = Model::stalled(Caller::new(2));
     let state = model.state_after(&[Event::Waited(true), Event::Rejection(1)]);
-    assert!(matches!(state, State::Waiting { is_new_round: true, .. }), "{state:?}");
+    assert_matches!(state, State::Waiting { is_new_round: true, .. });
     assert_eq!(model.state_after(&[Event::Waited(false)]), FRESH_PING);
 }
 

@@ -1,5 +1,6 @@
 //! Settings of nodes, in code and in files, and faults of the simulated network.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
@@ -201,7 +202,7 @@ pub(super) fn rows() -> Vec<Case> {
                 [Gate::within(&outer, x.size(), x.size()), Gate::adaptive(x.size(), x.size())]
             {
                 let first = gate.enter();
-                assert!(matches!(first, Entry::Admitted(_)));
+                assert_matches!(first, Entry::Admitted(_));
                 assert_eq!(matches!(gate.enter(), Entry::Admitted(_)), x == Extreme::Max);
             }
             Ok(())

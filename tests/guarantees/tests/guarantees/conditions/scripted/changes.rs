@@ -1,5 +1,6 @@
 //! An operator changes the plugins or the access policy of running nodes.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -56,7 +57,7 @@ pub(super) async fn change_plugin(world: Arc<World>, change: PluginChange) {
 /// A change that the plugin rejects, and then another variant, for which it restarts.
 async fn reconfigure_audit(service: &ServiceHandle) -> Result<(), ServiceError> {
     let rejected = service.reconfigure("plugins.Audit.path = ''").await;
-    assert!(matches!(rejected, Err(ServiceError::Plugin { .. })), "{rejected:?}");
+    assert_matches!(rejected, Err(ServiceError::Plugin { .. }));
 
     service.reconfigure("plugins.Audit.bucket = 'audit'").await?;
     let sink = service.plugin_config::<Sink>("Audit");

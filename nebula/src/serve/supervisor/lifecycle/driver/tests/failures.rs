@@ -1,5 +1,6 @@
 //! Tests hooks and children that fail, hang and panic.
 
+use std::assert_matches;
 use std::sync::atomic::Ordering::SeqCst;
 
 use futures_util::FutureExt;
@@ -105,7 +106,7 @@ async fn reported_failure_during_a_start_fails_the_start() {
         fake.report("mails", "3 restarts in 5 s");
     };
     let (started, ()) = futures_util::future::join(users.start(), reported).await;
-    assert!(matches!(started, Err(LifecycleError::Failed(failure)) if &*failure.who == "mails"));
+    assert_matches!(started, Err(LifecycleError::Failed(failure)) if &*failure.who == "mails");
     assert_eq!(fake.log(), "stopped>starting start starting>failed stop");
 }
 
