@@ -143,7 +143,7 @@ pub(crate) fn client(service: &ServiceTrait, methods: TokenStream) -> TokenStrea
             #vis fn named(
                 node: &#krate::Node,
                 name: &::core::primitive::str,
-            ) -> ::core::result::Result<Self, #krate::BadServiceName> {
+            ) -> ::core::result::Result<Self, #krate::server::BadServiceName> {
                 __nebula::Handle::named(node, name).map(|handle| Self(handle, #krate::call::NoKey))
             }
         }

@@ -31,7 +31,7 @@ fn expand_for(tokens: TokenStream, features: &CargoFeatures) -> TokenStream {
         errors.at_span(Span::call_site(), "expected at least one role, such as `roles![db, web]`");
     }
     let roles = names.iter().map(|name| quote!((#name, ::core::cfg!(feature = #name))));
-    let roles = quote!(#krate::Roles::new(&[#(#roles),*]));
+    let roles = quote!(#krate::nodes::Roles::new(&[#(#roles),*]));
     match errors.count() {
         0 => roles,
         _ => {

@@ -69,8 +69,7 @@
 //! | call services of other clusters | the crate `nebula-federation` | [Bridges](guide::bridges) |
 //!
 //! This page lists the types that most programs need. The others are in the modules, mainly
-//! [`call`], [`server`] and [`nodes`]. Many also have a short path, which is just as stable:
-//! `nebula::Policy` is [`crate::nodes::Policy`].
+//! [`call`], [`server`] and [`nodes`].
 //!
 //! # Guarantees
 //!
@@ -153,49 +152,27 @@ pub use macula_macros::event;
 pub use macula_macros::topology;
 pub use macula_macros::{IntoStatus, api, on_nodes, plugin, roles, sel, service};
 
+pub use macula::Limits;
+pub use macula::rpc::Headers;
+pub use macula::rpc::admission::Priority;
+
 pub use crate::api::*;
 pub use crate::bootstrap::builder::NodeBuilder;
-pub use crate::call::{Call, CallError, Options, intercept};
+pub use crate::call::builder::Call;
+pub use crate::call::error::CallError;
+pub use crate::call::intercept;
+pub use crate::call::options::Options;
+pub use crate::cluster::routing::{Score, Share};
+pub use crate::cluster::{Selector, Topology};
 pub use crate::contract::context::Context;
 pub use crate::contract::error::{Error, Result};
-pub use crate::contract::status::Status;
-pub use crate::contract::{codec, remote_error, status};
-pub use crate::node::Node;
-pub use crate::nodes::Selector;
-pub use crate::serve::instance::{Service, ServiceHandle};
-pub use crate::serve::{plugin, registry};
-
-// Short paths, which are stable. Their items are documented in these modules, so that the crate
-// page stays small.
-#[doc(hidden)]
-pub use crate::call::{
-    BadTraceContext, Entry, Executed, FirstError, FullReply, HeaderError, Headers, Idempotent,
-    NoTarget, NodeRef, Priority, QuorumError, Replies, Reply, Stragglers, TraceContext, Votes,
-};
-#[doc(hidden)]
 pub use crate::contract::remote_error::RemoteError;
-#[doc(hidden)]
-pub use crate::contract::status::IntoStatus;
-#[doc(hidden)]
-pub use crate::nodes::{
-    BadVersion, ClusterHandle, Events, Gauge, Io, Limits, MissingServices, NodeEvent, NodeId,
-    NodeInfo, Nodes, Policy, Reach, RelayLimits, Roles, Routing, Score, ServiceInstance, Share,
-    StartError, Topology, VersionRequirement,
-};
-#[doc(hidden)]
-pub use crate::serve::registry::Registry;
-#[doc(hidden)]
-pub use crate::server::{
-    BadServiceName, Caller, Children, DesiredState, ExtendError, Extensions, Failure, InArc,
-    LifecycleError, NotReady, Outcome, ReplyHeaderError, Restart, Servable, Serve, ServiceError,
-    ServiceEvent, ServiceState, ServiceStatus, Strategy, UnknownStatus,
-};
-#[doc(hidden)]
-pub use crate::stream::{Incoming, Stream, Streaming};
-
-#[cfg(feature = "actors")]
-#[doc(hidden)]
-pub use crate::server::ServeKeyed;
+pub use crate::contract::status::value::Status;
+pub use crate::contract::{codec, status};
+pub use crate::node::Node;
+pub use crate::serve::instance::{Service, ServiceError, ServiceHandle};
+pub use crate::serve::supervisor::children::{Children, Restart};
+pub use crate::serve::{plugin, registry};
 
 /// Items for generated code. Not a public or stable API.
 #[doc(hidden)]
@@ -235,8 +212,8 @@ pub mod __private {
     pub use crate::contract::payload::streams::incoming::Incoming;
     pub use crate::contract::payload::streams::input::MethodInput;
     pub use crate::contract::payload::values::CallValues;
-    pub use crate::contract::status::Status;
     pub use crate::contract::status::into::worded;
+    pub use crate::contract::status::value::Status;
     pub use crate::serve::dispatch::{Described, Dispatch, IntoService, Provider, Provides, Serve};
     pub use crate::serve::input::{Input, Started};
     pub use crate::{__event_schema as event_schema, __method_schemas as method_schemas};

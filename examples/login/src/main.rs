@@ -5,7 +5,8 @@ use std::time::{Duration, SystemTime};
 use login::notes::Notebook;
 use login::token::Key;
 use login::user::RequireUser;
-use nebula::{Error, Node, NodeBuilder, NodeId, Service};
+use nebula::nodes::NodeId;
+use nebula::{Error, Node, NodeBuilder, Service};
 use tokio::net::TcpListener;
 use tracing_subscriber::EnvFilter;
 

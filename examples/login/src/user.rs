@@ -1,7 +1,8 @@
 //! A plugin that turns the gateway's header into a value that handlers can trust.
 
+use nebula::nodes::NodeId;
 use nebula::plugin::{Inbound, Plugin, Refusal};
-use nebula::{NodeId, Status, plugin};
+use nebula::{Status, plugin};
 
 pub const USER_HEADER: &str = "user";
 pub const TENANT_HEADER: &str = "tenant";

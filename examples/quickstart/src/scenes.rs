@@ -4,8 +4,9 @@ use std::fs::File;
 use std::io::Write;
 use std::time::Duration;
 
+use nebula::Topology;
 use nebula::call::QuorumError;
-use nebula::nodes::{NodeInfo, Nodes, Topology};
+use nebula::nodes::{NodeInfo, Nodes};
 use nebula::prelude::*;
 use tokio::time::{Instant, sleep};
 

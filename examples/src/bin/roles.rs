@@ -9,8 +9,9 @@
 //! `Books` service, and refuses to start as the node that should serve it.
 
 use nebula::nodes::NodeName;
+use nebula::nodes::Roles;
 use nebula::prelude::*;
-use nebula::{Roles, on_nodes, roles};
+use nebula::{on_nodes, roles};
 
 // The nodes in the file are checked at compile time, so unknown names are errors.
 nebula::topology!(mod cluster = "nebula.toml");

@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use nebula::plugin::{Hooks, Host, Plugin};
 use nebula::prelude::*;
-use nebula::{Children, Extensions, Restart, Service, ServiceHandle};
+use nebula::server::Extensions;
+use nebula::{Children, Restart, Service, ServiceHandle};
 
 #[service(global)]
 trait Storage {

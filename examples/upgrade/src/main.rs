@@ -5,7 +5,8 @@ use std::fmt::Debug;
 use std::pin::pin;
 use std::time::Duration;
 
-use nebula::{CallError, Error, FullReply, Node, NodeBuilder};
+use nebula::call::FullReply;
+use nebula::{CallError, Error, Node, NodeBuilder};
 use tracing_subscriber::EnvFilter;
 use upgrade::{v1, v2};
 

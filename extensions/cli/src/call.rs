@@ -62,7 +62,7 @@ pub(crate) async fn call(node: &Node, call: &CallCommand, output: Output) -> Com
 
     request = with_options(request, call);
     if call.trace {
-        let trace = nebula::TraceContext::recorded();
+        let trace = nebula::call::TraceContext::recorded();
         output::note(&format!("see this call with `nebula trace {}`", trace.trace_hex()));
         request = request.header(TRACEPARENT_HEADER, trace.to_string());
     }

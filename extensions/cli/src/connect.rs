@@ -6,8 +6,9 @@ use std::time::Duration;
 use macula::discard::Discard as _;
 use macula::identity::CookieError;
 use nebula::diagnostics::IncidentKind;
+use nebula::nodes::StartError;
 use nebula::trust::TrustError;
-use nebula::{Node, NodeBuilder, StartError};
+use nebula::{Node, NodeBuilder};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::cli::NodeOptions;

@@ -11,7 +11,8 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use macula::discard::Discard as _;
 use nebula::diagnostics::is_internal_service;
-use nebula::{CallError, Node, NodeInfo};
+use nebula::nodes::NodeInfo;
+use nebula::{CallError, Node};
 use serde_json::json;
 use tokio::time::{sleep, timeout};
 

@@ -1,7 +1,8 @@
 //! Command errors and their exit statuses.
 
+use nebula::CallError;
+use nebula::call::Executed;
 use nebula::trust::TrustError;
-use nebula::{CallError, Executed};
 use serde_json::value::RawValue;
 
 /// The clause in the library's timeout errors that refers to the Rust API.

@@ -32,7 +32,7 @@ pub(crate) async fn keys(node: &Node, command: &KeysCommand, output: Output) -> 
         )));
     }
     crate::policy::require_admin(node, "objects")?;
-    let query = |instance: nebula::ServiceInstance| async move {
+    let query = |instance: nebula::nodes::ServiceInstance| async move {
         let report = node.cluster().objects(instance.node, service, key.as_deref(), *limit).await;
         (instance.node_name, report)
     };

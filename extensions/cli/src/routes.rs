@@ -100,7 +100,8 @@ fn render_list(routes: &Routes) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use nebula::nodes::{RouteMethod, Topology, tag};
+    use nebula::Topology;
+    use nebula::nodes::{RouteMethod, tag};
 
     use super::*;
 

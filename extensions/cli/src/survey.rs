@@ -21,8 +21,9 @@ use nebula::diagnostics::{
     machine_with_majority,
 };
 use nebula::lock::HeldLock;
+use nebula::nodes::{NodeId, NodeInfo};
 use nebula::trust::{Revocation, TrustStatus};
-use nebula::{Node, NodeId, NodeInfo, Selector};
+use nebula::{Node, Selector};
 use nebula_voter::VoterState;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};

@@ -6,8 +6,9 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use macula::sync::Mutex;
+use nebula::Node;
 use nebula::diagnostics::NodeReport;
-use nebula::{Node, NodeId};
+use nebula::nodes::NodeId;
 use ratatui::Frame;
 use ratatui::crossterm::event::KeyCode;
 use ratatui::layout::{Constraint, Layout, Rect};

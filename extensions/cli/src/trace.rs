@@ -4,8 +4,10 @@ use std::collections::BTreeMap;
 use std::time::SystemTime;
 
 use futures_util::{StreamExt as _, stream};
+use nebula::Node;
+use nebula::call::TraceContext;
 use nebula::diagnostics::WorkSamples;
-use nebula::{Node, NodeInfo, TraceContext};
+use nebula::nodes::NodeInfo;
 use serde_json::json;
 
 use crate::error::{CommandError, CommandResult, message_without_advice};

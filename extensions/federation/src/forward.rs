@@ -14,12 +14,13 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use macula::rpc::admission::Gate;
 use macula::rpc::{Handled, Handler, HandlerError, HandlerFuture, Incoming, Method, Service};
+use nebula::Status;
 use nebula::bridging::{
     CLUSTERS_METADATA, Hop, KNOWN_CLUSTERS_METADATA, Target, VERSION_HEADER, VERSIONS_METADATA,
     VIA_HEADER, method_id, ordered_key,
 };
 use nebula::call::TURNS_HEADER;
-use nebula::{Status, VersionRequirement};
+use nebula::nodes::VersionRequirement;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use macula::Mesh;
 use macula::directory::{Provider, View};
 use nebula::bridging::{DrainGuard, Forwarder, Target, forwarder, method_id, versions_of};
-use nebula::{NodeId, VersionRequirement};
+use nebula::nodes::{NodeId, VersionRequirement};
 
 use crate::audience::Audience;
 use crate::names::CallPath;

@@ -6,8 +6,9 @@ use macula::directory::{NodeRecord, View};
 use macula::rpc::admission::Gate;
 use macula::rpc::{Handler, HandlerError, HandlerFuture, Incoming, Method, Service};
 use macula::{IncidentCause, IncidentKind};
+use nebula::Node;
 use nebula::bridging::{BRIDGE_METHOD, CLUSTERS_METADATA, method_id};
-use nebula::{Node, NodeId};
+use nebula::nodes::NodeId;
 use tokio_util::sync::CancellationToken;
 
 use crate::names::outer_cluster_of;

@@ -23,9 +23,10 @@ use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue};
 use axum::response::Response;
 use futures_util::{StreamExt as _, TryStreamExt as _};
+use nebula::call::{Executed, TraceContext};
 use nebula::call::{KEY_HEADER, TRACEPARENT_HEADER, TRACESTATE_HEADER};
 use nebula::nodes::{MethodDescription, ServiceDescription};
-use nebula::{Executed, Headers, Node, Status, TraceContext};
+use nebula::{Headers, Node, Status};
 use serde_json::value::RawValue;
 use tokio::time::{Instant, timeout};
 

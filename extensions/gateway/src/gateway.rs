@@ -121,7 +121,7 @@ impl Gateway {
     /// Once the response has begun, the client gets each event or `missed`, as a Rust subscriber
     /// does. If a queue overflows, the keys with the largest backlog lose their events first. A
     /// hidden node or a leaf cannot subscribe, and falls back to a lossy
-    /// [tap](nebula::ClusterHandle::watch_events).
+    /// [tap](nebula::nodes::ClusterHandle::watch_events).
     ///
     /// A new client is not told of retained events that were evicted, because a page that reloads
     /// after `missed` would never stop. It can also get an outdated retained event, if the update
@@ -367,7 +367,7 @@ impl Gateway {
     }
 
     /// Sets whether clients are kept from seeing a method's error that is a `String`, or whose type
-    /// does not implement [`IntoStatus`](nebula::IntoStatus). This covers calls, streams and tools,
+    /// does not implement [`IntoStatus`](nebula::status::IntoStatus). This covers calls, streams and tools,
     /// but not an error inside a successful result.
     ///
     /// With `true`, the client gets status 500 and a reference id, under which the gateway logs the
@@ -415,7 +415,7 @@ impl Gateway {
     /// The default is `true`.
     ///
     /// A request continues the trace in its `traceparent` header, or else starts one. With the
-    /// header `nebula-trace: record`, it starts a [recorded](nebula::TraceContext::recorded) trace.
+    /// header `nebula-trace: record`, it starts a [recorded](nebula::call::TraceContext::recorded) trace.
     /// A `traceparent` from the [`caller`](Self::caller) hook or in an MCP message applies to the
     /// call, but does not change the returned id.
     ///

@@ -4,7 +4,8 @@ use axum::extract::State;
 use axum::http::{StatusCode, Uri};
 use axum::routing::get;
 use axum::{Extension, Router};
-use nebula::{Node, ServiceHandle, ServiceState};
+use nebula::server::ServiceState;
+use nebula::{Node, ServiceHandle};
 
 use crate::server::ServerState;
 

@@ -13,9 +13,10 @@ use axum::middleware::{Next, from_fn_with_state};
 use axum::response::Response;
 use axum::routing::MethodRouter;
 use nebula::call::TRACEPARENT_HEADER;
+use nebula::call::TraceContext;
 use nebula::diagnostics::WorkKind;
 use nebula::diagnostics::recording::{WorkMeter, WorkOutcome, WorkStart, meter, new_trace};
-use nebula::{Node, Status, TraceContext};
+use nebula::{Node, Status};
 use tracing::Instrument as _;
 
 use crate::wire_keys::{TRACE_HEADER, TRACE_ID_HEADER};

@@ -3,7 +3,8 @@
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 
-use nebula::{CallError, Executed, Status};
+use nebula::call::Executed;
+use nebula::{CallError, Status};
 use serde_json::value::RawValue;
 
 use crate::response::CallFailure;

@@ -5,8 +5,9 @@
 
 use std::time::Duration;
 
+use nebula::Context;
 use nebula::call::JOB_HEADER;
-use nebula::{Context, ReplyHeaderError};
+use nebula::server::ReplyHeaderError;
 
 use crate::JobId;
 

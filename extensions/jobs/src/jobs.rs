@@ -5,8 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use nebula::call::Idempotent;
 use nebula::call::{StoreError, StoredCall};
-use nebula::{Call, Idempotent, Node, Service, ServiceHandle};
+use nebula::{Call, Node, Service, ServiceHandle};
 
 use crate::add::{AddJob, AddJobs, JobDraft, check_name, clamp_to_millis};
 use crate::admin::SERVICE_PREFIX;

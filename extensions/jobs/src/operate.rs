@@ -1,6 +1,6 @@
 //! Admin operations that inspect and change jobs.
 
-use nebula::TraceContext;
+use nebula::call::TraceContext;
 use nebula::call::{StoredCall, TRACEPARENT_HEADER};
 use nebula::codec::{self, Format};
 

@@ -33,7 +33,7 @@ pub struct TableReport {
 }
 
 /// Returns each runner of a queue, with the identity of its table.
-pub fn runners(node: &nebula::Node, queue: &str) -> Vec<(nebula::NodeId, String)> {
+pub fn runners(node: &nebula::Node, queue: &str) -> Vec<(nebula::nodes::NodeId, String)> {
     let instances = node.cluster().instances(&format!("{}{queue}", crate::admin::SERVICE_PREFIX));
     (instances.into_iter())
         .filter_map(|mut runner| Some((runner.node, runner.metadata.remove(TABLE_ID_METADATA)?)))

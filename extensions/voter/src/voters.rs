@@ -8,7 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use macula::trust::access::Permission;
-use nebula::{CallError, Executed, Node};
+use nebula::call::Executed;
+use nebula::{CallError, Node};
 use tokio::time::{Instant, sleep};
 
 use crate::change::{IN_PROGRESS, UNRESPONSIVE};
@@ -172,7 +173,7 @@ impl Voters {
     /// Local calls bypass the access policy, but the result must not depend on who is the leader.
     fn authorize_if_local(
         &self,
-        voter: &nebula::ServiceInstance,
+        voter: &nebula::nodes::ServiceInstance,
         method: &str,
     ) -> Result<(), VoterError> {
         if !voter.local {

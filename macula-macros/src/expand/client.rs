@@ -121,7 +121,7 @@ fn named_and_version_methods(service: &ServiceTrait) -> (Option<TokenStream>, Op
             #vis fn version(
                 &self,
                 requirement: &::core::primitive::str,
-            ) -> ::core::result::Result<Self, #krate::BadVersion> {
+            ) -> ::core::result::Result<Self, #krate::nodes::BadVersion> {
                 __nebula::Handle::version(&self.0, requirement).map(Self)
             }
         }
@@ -136,7 +136,7 @@ fn named_and_version_methods(service: &ServiceTrait) -> (Option<TokenStream>, Op
             #vis fn named(
                 node: &#krate::Node,
                 name: &::core::primitive::str,
-            ) -> ::core::result::Result<Self, #krate::BadServiceName> {
+            ) -> ::core::result::Result<Self, #krate::server::BadServiceName> {
                 __nebula::Handle::named(node, name).map(Self)
             }
         }
@@ -169,7 +169,7 @@ pub(super) fn wire_arguments(service: &ServiceTrait, method: &ApiMethod) -> Vec<
     let krate = &service.krate;
     let values = method.values().map(|argument| &argument.to_wire);
     let input = method.input().map(|input| &input.name);
-    let input = input.map(|input| quote!(#krate::Incoming::new(#input)));
+    let input = input.map(|input| quote!(#krate::stream::Incoming::new(#input)));
     [quote!((#(#values,)*))].into_iter().chain(input).collect()
 }
 

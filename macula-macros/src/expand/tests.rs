@@ -319,8 +319,10 @@ fn service_methods_may_replace_named_and_version() {
         let name = quote::format_ident!("{name}");
         expanded(quote!(), quote!(trait Clock { #[api] async fn #name(&self) -> u32; }))
     };
-    assert!(of("tick").contains("-> ::core::result::Result<Self, ::nebula::BadVersion>"));
-    assert!(of("version").contains("-> ::core::result::Result<Self, ::nebula::BadServiceName>"));
+    assert!(of("tick").contains("-> ::core::result::Result<Self, ::nebula::nodes::BadVersion>"));
+    assert!(
+        of("version").contains("-> ::core::result::Result<Self, ::nebula::server::BadServiceName>")
+    );
     assert!(
         !of("version").contains("BadVersion"),
         "the service's method should replace the built-in one"

@@ -1,7 +1,7 @@
 //! Distributed locks and leader election, based on leases and fencing tokens.
 //!
 //! [`node.lock(..)`](nebula::Node::lock) acquires a [`Lock`].
-//! [`node.cluster().leader(..)`](nebula::ClusterHandle::leader) returns a lock's holder, and
+//! [`node.cluster().leader(..)`](nebula::nodes::ClusterHandle::leader) returns a lock's holder, and
 //! [`Service::singleton`](nebula::Service::singleton) runs a service on the node that holds its
 //! lock.
 //!

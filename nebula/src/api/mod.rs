@@ -12,6 +12,7 @@ pub mod nodes;
 pub mod prelude;
 #[cfg(feature = "events")]
 pub mod pubsub;
+pub mod remote_error;
 mod schema_macros;
 pub mod server;
 #[cfg(feature = "shared-state")]

@@ -5,7 +5,8 @@
 //! them.
 //!
 //! ```
-//! use nebula::nodes::{Topology, tag};
+//! use nebula::Topology;
+//! use nebula::nodes::tag;
 //!
 //! # fn main() -> nebula::Result<()> {
 //! let topology = Topology::new().node("db-1", ["db"])?.node("web-1", ["web"])?;
@@ -15,7 +16,7 @@
 //! ```
 
 pub use macula::identity::NodeId;
-pub use macula::{Io, Limits, Reach, RelayLimits, StartError};
+pub use macula::{Io, Reach, RelayLimits, StartError};
 #[cfg(feature = "json")]
 pub use nebula_schema::SchemaDefinitions;
 
@@ -25,12 +26,12 @@ pub use crate::cluster::instances::{
     DiscoveryWatch, InstanceMethod, MissingServices, ServiceInstance,
 };
 pub use crate::cluster::logic::gauges::GaugeValues;
-pub use crate::cluster::routing::{Routing, Score, Share, ShareError};
+pub use crate::cluster::routing::{Routing, ShareError};
 pub use crate::cluster::{
     BadVersion, Coloured, IntoSelector, NodeFacts, NodeInfo, NodeName, NodeState, Nodes, NodesIter,
-    Route, RouteCell, RouteMethod, RouteNode, RouteOrder, Routes, RoutesWatch, Runtime, Selector,
-    SelectorFault, SelectorParseError, Tag, Topology, TopologyConflict, TopologyError,
-    TopologyHash, UnknownInSelector, VersionRequirement, node, parse, tag,
+    Route, RouteCell, RouteMethod, RouteNode, RouteOrder, Routes, RoutesWatch, Runtime,
+    SelectorFault, SelectorParseError, Tag, TopologyConflict, TopologyError, TopologyHash,
+    UnknownInSelector, VersionRequirement, node, parse, tag,
 };
 pub use crate::contract::info::description::{
     ArgumentDescription, MethodDescription, ServiceDescription,

@@ -21,10 +21,8 @@ pub use crate::contract::status::{IntoStatus, Status};
 pub use crate::node::Node;
 pub use crate::stream::Stream;
 
-#[doc(hidden)]
 pub use crate::call::{
-    Call, Entry, Executed, FirstError, QuorumError, Replies, Reply, Votes, at_least,
-    available_majority,
+    Entry, Executed, FirstError, QuorumError, Replies, Reply, Votes, at_least, available_majority,
 };
-#[doc(hidden)]
-pub use crate::nodes::{Policy, Selector, Topology, node};
+pub use crate::nodes::{Policy, node};
+pub use crate::{Call, Selector, Topology};

@@ -12,7 +12,7 @@
 //! }
 //! ```
 
-pub use crate::serve::supervisor::children::{Children, Outcome, Restart, Strategy};
+pub use crate::serve::supervisor::children::{Outcome, Strategy};
 pub use crate::serve::supervisor::lifecycle::{
     DesiredState, Failure, LifecycleError, NotReady, ServiceState, ServiceStatus, UnknownStatus,
 };
@@ -25,5 +25,4 @@ pub use crate::contract::context::errors::{ExtendError, ReplyHeaderError};
 pub use crate::contract::info::BadServiceName;
 pub use crate::serve::dispatch::{InArc, Serve};
 pub use crate::serve::events::ServiceEvent;
-pub use crate::serve::instance::ServiceError;
 pub use crate::serve::plugin::host::Extensions;

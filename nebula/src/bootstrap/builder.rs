@@ -163,7 +163,8 @@ impl NodeBuilder {
     /// able to reach it at the address that it [advertises](Self::advertise).
     ///
     /// ```no_run
-    /// use nebula::{Node, RelayLimits};
+    /// use nebula::Node;
+    /// use nebula::nodes::RelayLimits;
     ///
     /// # async fn start() -> nebula::Result<()> {
     /// let relay = Node::builder("relay")
@@ -452,7 +453,7 @@ impl NodeBuilder {
     ///
     /// A group whose members have all shut down stays expected for a day. That includes members that
     /// return in the group but without the service, because they may be loading it. To retire the
-    /// group sooner, [forget](crate::ClusterHandle::forget) its members. `nebula forget` accepts
+    /// group sooner, [forget](crate::nodes::ClusterHandle::forget) its members. `nebula forget` accepts
     /// only stopped ones.
     ///
     /// A member that then crashes before it serves again still counts as shut down, and not as lost.

@@ -12,7 +12,7 @@ use crate::cluster::short_name;
 /// for [`NodeBuilder::roles`](crate::NodeBuilder::roles).
 ///
 /// ```
-/// use nebula::Roles;
+/// use nebula::nodes::Roles;
 ///
 /// // What `nebula::roles![db, web]` gives when built with `--no-default-features --features db`.
 /// const ROLES: Roles = Roles::new(&[("db", true), ("web", false)]);

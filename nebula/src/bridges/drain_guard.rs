@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::node::Node;
 
-/// Marks a bridge's in-flight work. A [drain](crate::ClusterHandle::drain) of the node waits until
+/// Marks a bridge's in-flight work. A [drain](crate::nodes::ClusterHandle::drain) of the node waits until
 /// the guard is dropped.
 ///
 /// ```

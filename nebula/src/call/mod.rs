@@ -59,11 +59,9 @@ pub(crate) mod routing;
 pub(crate) mod streams;
 pub(crate) mod unicast;
 
-pub use macula::rpc::admission::Priority;
-pub use macula::rpc::{HeaderError, Headers};
+pub use macula::rpc::HeaderError;
 
 pub use crate::call::background::CastCounts;
-pub use crate::call::builder::Call;
 pub use crate::call::builder::cast::Cast;
 pub use crate::call::builder::key::{
     ChoosesNodes, MAX_KEY_BYTES, NoKey, OneObject, WithKey, check_key,
@@ -74,7 +72,6 @@ pub use crate::call::client::raw::RawCall;
 pub use crate::call::client::rolling_upload::rolling_upload;
 pub use crate::call::client::scatter::{scatter, scatter_each};
 pub use crate::call::client::stored::{ConcurrencyLimits, StoreError, StoredCall};
-pub use crate::call::error::CallError;
 pub use crate::call::error::attempt::{Attempt, Executed, Outcome, Phase};
 pub use crate::call::error::attempt_log::AttemptLog;
 pub use crate::call::error::candidate_report::{CandidateReport, NoTarget};
@@ -83,7 +80,6 @@ pub use crate::call::multicast::all::All;
 pub use crate::call::multicast::builder::Multicast;
 pub use crate::call::multicast::quorum::{First, Quorum};
 pub use crate::call::multicast::rolling::{Rolling, RollingError};
-pub use crate::call::options::Options;
 pub use crate::call::options::target::ToNode;
 pub use crate::call::quorum::agreement::{Agreement, AgreementError, Answers};
 pub use crate::call::quorum::threshold::{

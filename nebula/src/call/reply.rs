@@ -32,7 +32,7 @@ impl NodeRef {
     /// cluster, it is the comma-separated list of the clusters among which the bridge chooses.
     ///
     /// ```
-    /// # fn example(replies: &nebula::Replies<u32>) {
+    /// # fn example(replies: &nebula::call::Replies<u32>) {
     /// for entry in replies.iter() {
     ///     println!("{}: {:?}", entry.node.cluster().unwrap_or("local"), entry.result);
     /// }
@@ -250,7 +250,7 @@ impl<T, E> Replies<T, E> {
     /// rejected is no success, although its entry is `Ok`.
     ///
     /// ```
-    /// # fn check(replies: nebula::Replies<()>) {
+    /// # fn check(replies: nebula::call::Replies<()>) {
     /// if !replies.is_complete() {
     ///     println!("{} failed; not called: {:?}", replies.failures().count(), replies.missing());
     /// }

@@ -2,7 +2,7 @@
 //!
 //! A [`Topology`] contains the configured nodes, and a [`Nodes`] snapshot contains the live nodes
 //! with their load. A [`Selector`] chooses the nodes that a call may go to, and a
-//! [`Policy`](crate::Policy) ranks them.
+//! [`Policy`](crate::nodes::Policy) ranks them.
 
 pub(crate) mod callers;
 mod cgroup;

@@ -31,7 +31,8 @@ pub use render::Coloured;
 /// The map implements `Serialize`, and [`to_json`](Self::to_json) returns it as JSON.
 ///
 /// ```
-/// # use nebula::nodes::{RouteMethod, Routes, Topology, TopologyError, tag};
+/// # use nebula::Topology;
+/// # use nebula::nodes::{RouteMethod, Routes, TopologyError, tag};
 /// # fn main() -> Result<(), TopologyError> {
 /// let topology = Topology::new().node("db@h1", ["db"])?.node("web@h2", ["web"])?;
 /// let methods = [RouteMethod::new("Users", "find").on(tag("db"))];
@@ -340,7 +341,7 @@ fn as_strings<S: Serializer>(ids: &BTreeSet<NodeId>, serializer: S) -> Result<S:
     serializer.collect_seq(ids.iter().map(NodeId::to_string))
 }
 
-/// A stream of the routing maps of a node: see [`ClusterHandle::watch_routes`](crate::ClusterHandle::watch_routes).
+/// A stream of the routing maps of a node: see [`ClusterHandle::watch_routes`](crate::nodes::ClusterHandle::watch_routes).
 ///
 /// It also implements `Stream`. Intermediate maps may be skipped: a slow reader gets the current
 /// one.

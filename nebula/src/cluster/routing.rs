@@ -21,7 +21,8 @@ use crate::contract::error::Error;
 /// The rules, except the score, can be deserialized from a configuration file:
 ///
 /// ```
-/// use nebula::{Routing, Share, sel};
+/// use nebula::nodes::Routing;
+/// use nebula::{Share, sel};
 ///
 /// # fn main() -> nebula::Result<()> {
 /// let in_code = Routing::new().prefer(sel!(&eu)).share(Share::new(sel!(&canary), 0.05)?);

@@ -18,7 +18,7 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 ///
 /// `Display` is one sentence that says what to do. `{:#}` and `Debug`, which `main` prints, add the
 /// attempt log. To handle errors by kind, match on the original error:
-/// [`CallError`](crate::call::CallError) and the other call errors all convert into this type with
+/// [`CallError`](crate::CallError) and the other call errors all convert into this type with
 /// `?`, and keep the message of an application error.
 ///
 /// An error from starting a node, a service, a voter, a queue or a bridge has the typed error as

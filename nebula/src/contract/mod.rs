@@ -6,6 +6,6 @@ pub(crate) mod context;
 pub(crate) mod error;
 pub(crate) mod info;
 pub(crate) mod payload;
-pub mod remote_error;
+pub(crate) mod remote_error;
 pub mod status;
 pub(crate) mod wire_keys;

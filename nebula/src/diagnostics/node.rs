@@ -95,7 +95,7 @@ impl ClusterHandle<'_> {
     /// This method is cancel safe.
     ///
     /// ```no_run
-    /// # async fn example(node: &nebula::Node, web: nebula::NodeId) -> nebula::Result<()> {
+    /// # async fn example(node: &nebula::Node, web: nebula::nodes::NodeId) -> nebula::Result<()> {
     /// for candidate in node.cluster().route_view(web, "Users", "find", None).await?.candidates {
     ///     println!("{}: ejected: {}", candidate.name, candidate.is_ejected);
     /// }
@@ -221,7 +221,7 @@ impl ClusterHandle<'_> {
     ///
     /// ```no_run
     /// # use std::time::Duration;
-    /// # async fn example(node: &nebula::Node, other: nebula::NodeId) -> nebula::Result<()> {
+    /// # async fn example(node: &nebula::Node, other: nebula::nodes::NodeId) -> nebula::Result<()> {
     /// let busy = node.cluster().drain(other, Duration::from_secs(30)).await?;
     /// assert!(busy.is_empty());
     /// node.cluster().resume(other).await?;

@@ -23,14 +23,14 @@ const MAX_CONCURRENT_FETCHES: usize = 64;
 
 impl ClusterHandle<'_> {
     /// Like [`Node::nodes`], but also lists the nodes that should be live and are not, as not
-    /// [connected](crate::NodeInfo::connected):
+    /// [connected](crate::nodes::NodeInfo::connected):
     ///
     /// - a lost node, until its name rejoins, it is [forgotten](Self::forget), or no
     ///   [roster](crate::guide::multicast#the-roster) counts it any more. One that had no service is
     ///   listed for at most a day, and one that [resynchronizes](crate::plugin::Plugin::resync) for a minute;
     /// - a node of this node's [topology](crate::NodeBuilder::topology) that is not running.
     ///
-    /// Such an entry has no metrics, and its [`last_seen`](crate::NodeInfo::last_seen) is the time
+    /// Such an entry has no metrics, and its [`last_seen`](crate::nodes::NodeInfo::last_seen) is the time
     /// since its departure. Without a known departure, it has only its name, its declared tags and a
     /// placeholder id.
     ///
@@ -53,7 +53,7 @@ impl ClusterHandle<'_> {
     /// Fetches the services and metrics of every live node, instead of waiting for gossip.
     ///
     /// Afterwards, [`Node::nodes`] and [`known_nodes`](Self::known_nodes) have each node's gauges as
-    /// of this call, and its latest [sample](crate::NodeInfo::runtime), which it takes every second.
+    /// of this call, and its latest [sample](crate::nodes::NodeInfo::runtime), which it takes every second.
     ///
     /// Returns the known nodes whose entries are not refreshed, sorted by name: those that are not
     /// live, or have not answered within the timeout. The timeout is capped at 24 hours. If this

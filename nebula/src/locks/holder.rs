@@ -178,7 +178,7 @@ impl std::fmt::Display for Leader {
 }
 
 /// A lock that is currently held: see
-/// [`ClusterHandle::held_locks`](nebula::ClusterHandle::held_locks).
+/// [`ClusterHandle::held_locks`](nebula::nodes::ClusterHandle::held_locks).
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct HeldLock {
@@ -244,7 +244,7 @@ pub(super) async fn leader(node: &Node, name: String) -> Result<Option<Leader>, 
 }
 
 /// Watches a lock for changes of its holder: see
-/// [`ClusterHandle::watch_leader`](nebula::ClusterHandle::watch_leader).
+/// [`ClusterHandle::watch_leader`](nebula::nodes::ClusterHandle::watch_leader).
 #[derive(Debug)]
 pub struct LeaderWatch {
     leader: watch::Receiver<KnownLeader>,

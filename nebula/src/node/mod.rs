@@ -91,7 +91,7 @@ impl Node {
     /// # async fn example(node: nebula::Node) {
     /// let mut events = node.events();
     /// while let Some(event) = events.next().await {
-    ///     if let nebula::NodeEvent::Service(event) = event {
+    ///     if let nebula::nodes::NodeEvent::Service(event) = event {
     ///         println!("{event}");
     ///     }
     /// }

@@ -38,7 +38,7 @@ pub struct NodeReport {
     #[serde(default)]
     pub contract_conflicts: Vec<ContractConflict>,
     /// Incidents on the node in the last day, newest first. Membership changes are in the [cluster
-    /// history](crate::ClusterHandle::history) instead.
+    /// history](crate::nodes::ClusterHandle::history) instead.
     #[serde(default)]
     pub incidents: Vec<Incident>,
     /// The services that the node exposes to other nodes, including those that currently accept no
@@ -133,7 +133,7 @@ pub struct ServiceReport {
     pub name: String,
     /// Whether the service accepts calls.
     pub takes_calls: bool,
-    /// The name of the [state](crate::ServiceState), `stands by`, `draining` or `not ready`. These
+    /// The name of the [state](crate::server::ServiceState), `stands by`, `draining` or `not ready`. These
     /// values are stable, and later releases may add others.
     pub state: String,
     /// Human-readable reason for the state.
@@ -245,7 +245,7 @@ pub(crate) struct WantedEvents {
 }
 
 /// The actors of a keyed service on one node: see
-/// [`ClusterHandle::objects`](crate::ClusterHandle::objects).
+/// [`ClusterHandle::objects`](crate::nodes::ClusterHandle::objects).
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct ObjectsReport {

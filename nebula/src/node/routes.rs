@@ -172,7 +172,7 @@ impl Node {
     /// immediately, and its hash is announced to all other nodes. Reload the same topology on all
     /// nodes, in any order. Meanwhile, a [`majority`](crate::call::majority) counts the larger of
     /// two topologies that differ by one voter. It fails with
-    /// [`TopologyMismatch`](crate::QuorumError::TopologyMismatch) if they differ by more. To change
+    /// [`TopologyMismatch`](crate::call::QuorumError::TopologyMismatch) if they differ by more. To change
     /// the tags of a node, restart it.
     ///
     /// **Add or remove one voter at a time**, and finish each change on all nodes first. Otherwise

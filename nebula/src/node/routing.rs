@@ -41,7 +41,8 @@ impl Node {
     /// runs them.
     ///
     /// ```
-    /// use nebula::{Node, Routing, Share, sel};
+    /// use nebula::nodes::Routing;
+    /// use nebula::{Node, Share, sel};
     ///
     /// fn shift_traffic(node: &Node, fraction: f64) -> nebula::Result<()> {
     ///     node.set_routing("Users", Routing::new().share(Share::new(sel!(&canary), fraction)?));

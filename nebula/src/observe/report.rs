@@ -168,7 +168,7 @@ impl WorkCounts {
 }
 
 /// One unit of work that was slow, did not succeed, is still running, or is part of a
-/// [recorded trace](crate::TraceContext::recorded). It holds no arguments, replies or events.
+/// [recorded trace](crate::call::TraceContext::recorded). It holds no arguments, replies or events.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct WorkSample {
@@ -208,7 +208,7 @@ impl WorkSample {
     }
 }
 
-/// The result of [`ClusterHandle::samples`](crate::ClusterHandle::samples).
+/// The result of [`ClusterHandle::samples`](crate::nodes::ClusterHandle::samples).
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 #[serde(default)]

@@ -76,7 +76,8 @@ where
 /// use std::sync::Arc;
 /// use std::sync::atomic::{AtomicU64, Ordering};
 ///
-/// use nebula::{InArc, prelude::*};
+/// use nebula::prelude::*;
+/// use nebula::server::InArc;
 ///
 /// #[service]
 /// trait Visits {

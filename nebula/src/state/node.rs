@@ -48,7 +48,7 @@ impl Node {
     /// # Errors
     ///
     /// [`SharedError::NotReclaimed`] if a node is unresponsive, starting or stopping, or was lost
-    /// in the last day and is not [forgotten](crate::ClusterHandle::forget).
+    /// in the last day and is not [forgotten](crate::nodes::ClusterHandle::forget).
     ///
     /// # Cancel safety
     ///

@@ -6,9 +6,10 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::SeqCst};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use nebula::call::Executed;
 use nebula::prelude::*;
 use nebula::testing::{Cluster, TestNode, ms, run};
-use nebula::{Executed, Options, Service, Share};
+use nebula::{Options, Service, Share};
 use tokio::time::{Instant, sleep, timeout};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -306,7 +307,7 @@ fn waiting_cast_runs_its_failover_closure_once() {
         let visits = VisitsClient::new(&site.web);
         for _ in 0..100 {
             let mut names = ["db-0", "db-1"].into_iter();
-            let next = move |nodes: nebula::Nodes| nodes.by_name(names.next()?);
+            let next = move |nodes: nebula::nodes::Nodes| nodes.by_name(names.next()?);
             visits.record().pick_with_failover(next).cast().await.unwrap();
         }
         assert_eq!(site.started().await, [100, 0]);
@@ -321,7 +322,8 @@ fn waiting_casts_pick_again_if_their_node_stops_or_crashes() {
             let visits = VisitsClient::new(&site.web);
             let casts = (0..300).map(|_| {
                 let mut names = ["db-0", "db-1"].into_iter();
-                let next = move |nodes: nebula::Nodes| names.find_map(|name| nodes.by_name(name));
+                let next =
+                    move |nodes: nebula::nodes::Nodes| names.find_map(|name| nodes.by_name(name));
                 visits.record().pick_with_failover(next).cast().into_future()
             });
 

@@ -5,10 +5,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
 use std::time::Duration;
 
+use nebula::Service;
+use nebula::call::{Executed, TraceContext};
 use nebula::plugins::Cache;
 use nebula::prelude::*;
 use nebula::testing::{Cluster, ms};
-use nebula::{Executed, Service, TraceContext};
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio::time::{Instant, sleep, timeout};
 

@@ -4,9 +4,10 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use macula::{MemoryNetwork, NatMapping};
+use nebula::NodeBuilder;
 use nebula::call::Path;
+use nebula::nodes::{Policy, Reach, RelayLimits};
 use nebula::prelude::*;
-use nebula::{NodeBuilder, Policy, Reach, RelayLimits};
 use tokio::time::sleep;
 
 #[service(global)]

@@ -3,7 +3,7 @@
 use std::assert_matches;
 use std::sync::{Arc, Mutex};
 
-use nebula::Nodes;
+use nebula::nodes::Nodes;
 use nebula::prelude::*;
 use nebula::testing::{self, Cluster, TestNode};
 

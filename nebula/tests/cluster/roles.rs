@@ -8,8 +8,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use macula::MemoryNetwork;
+use nebula::nodes::Roles;
 use nebula::prelude::*;
-use nebula::{NodeBuilder, Roles, Service, Topology};
+use nebula::{NodeBuilder, Service, Topology};
 use tokio::time::sleep;
 
 /// Returns the name of the serving node.

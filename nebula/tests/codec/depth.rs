@@ -1,6 +1,6 @@
 //! Deeply nested values cause an error quickly, without a stack overflow.
 
-use nebula::Executed;
+use nebula::call::Executed;
 use nebula::prelude::*;
 use nebula::testing::Cluster;
 use serde::{Deserialize, Serialize};

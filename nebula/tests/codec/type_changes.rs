@@ -2,7 +2,7 @@
 
 use std::assert_matches;
 
-use nebula::Executed;
+use nebula::call::Executed;
 use nebula::prelude::*;
 use nebula::testing::{Cluster, TestNode};
 

@@ -4,9 +4,10 @@ use std::assert_matches;
 use std::net::SocketAddr;
 
 use macula::{NatMapping, Reach};
+use nebula::Service;
+use nebula::call::Executed;
 use nebula::prelude::*;
 use nebula::testing::ms;
-use nebula::{Executed, Service};
 use tokio::time::{Instant, sleep};
 
 use crate::fleet::fixture::*;

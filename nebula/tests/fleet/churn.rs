@@ -129,7 +129,7 @@ async fn offline_leaf_leaves_a_stopping_hub_time_for_its_own_calls() {
     stopped.unwrap();
     assert!(results[0].is_ok());
     for error in results.into_iter().filter_map(Result::err) {
-        assert_eq!(error.executed(), nebula::Executed::No, "{error}");
+        assert_eq!(error.executed(), nebula::call::Executed::No, "{error}");
     }
 }
 

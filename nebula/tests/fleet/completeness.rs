@@ -1,6 +1,7 @@
 //! A result is complete only if no device can be missing from it.
 
-use nebula::nodes::{Selector, node};
+use nebula::Selector;
+use nebula::nodes::node;
 use nebula::prelude::*;
 use nebula::testing::ms;
 use tokio::time::{Instant, sleep};

@@ -35,7 +35,7 @@ async fn hub_that_has_not_joined_sends_its_leaves_elsewhere() {
     till.name().await.unwrap();
     // The move proves that the fleet has another hub.
     sleep(45 * SECOND).await;
-    let leaves = fleet.hubs[1].cluster().leaves(nebula::nodes::Selector::any()).await.unwrap();
+    let leaves = fleet.hubs[1].cluster().leaves(nebula::Selector::any()).await.unwrap();
     assert!(leaves.missing_hubs["hub-1"].contains("has not found its cluster"));
 }
 
@@ -77,7 +77,7 @@ async fn fleet_is_incomplete_at_a_hub_that_has_not_joined() {
     let replies = till.name().all().await.unwrap();
     assert_eq!(replies.ok().count(), 1);
     assert_eq!(replies.missing(), ["hub-1 (the rest of its cluster)"]);
-    let leaves = fleet.hubs[1].cluster().leaves(nebula::nodes::Selector::any()).await.unwrap();
+    let leaves = fleet.hubs[1].cluster().leaves(nebula::Selector::any()).await.unwrap();
     assert_eq!(Vec::from_iter(leaves.missing_hubs.keys()), ["hub-1"]);
 
     fleet.cluster.heal();

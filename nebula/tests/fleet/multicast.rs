@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
-use nebula::Executed;
+use nebula::call::Executed;
 use nebula::prelude::*;
 use nebula::testing::ms;
 use serde::{Deserialize, Serialize};

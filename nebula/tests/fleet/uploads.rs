@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
 
 use futures_util::StreamExt as _;
-use nebula::Executed;
+use nebula::call::Executed;
 use nebula::call::{RollingError, rolling_upload};
 use nebula::prelude::*;
 use tokio::time::{Instant, sleep};

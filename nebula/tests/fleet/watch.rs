@@ -2,7 +2,8 @@
 
 use futures_util::StreamExt as _;
 use futures_util::stream::BoxStream;
-use nebula::nodes::{LeafEvent, Selector};
+use nebula::Selector;
+use nebula::nodes::LeafEvent;
 use nebula::sel;
 use tokio::time::sleep;
 

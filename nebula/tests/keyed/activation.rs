@@ -3,10 +3,11 @@
 use std::assert_matches;
 
 use futures_util::future::join_all;
+use nebula::call::Executed;
 use nebula::diagnostics::{IncidentCause, IncidentKind};
 use nebula::keyed::Key;
 use nebula::testing::ms;
-use nebula::{CallError, Executed, Service, Status};
+use nebula::{CallError, Service, Status};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::keyed::fixture::{CounterActor, CounterClient, SECOND, run, start};

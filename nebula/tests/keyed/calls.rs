@@ -4,12 +4,14 @@ use std::assert_matches;
 
 use futures_util::future::join_all;
 use macula::rpc::{DeadlineBudget, Request, RpcError};
+use nebula::call::Executed;
 use nebula::call::KEY_HEADER;
 use nebula::keyed::Key;
 use nebula::plugin::{Around, Plugin, Refusal};
 use nebula::prelude::*;
+use nebula::stream::Incoming;
 use nebula::testing::ms;
-use nebula::{CallError, Executed, Incoming, Service, ServiceError, plugin, stream};
+use nebula::{CallError, Service, ServiceError, plugin, stream};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 

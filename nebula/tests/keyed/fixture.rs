@@ -7,8 +7,9 @@ use std::time::Duration;
 use futures_util::stream;
 use nebula::keyed::{Key, LeaveReason};
 use nebula::prelude::*;
+use nebula::stream::Stream;
 use nebula::testing::{self, Cluster, TestNode, ms};
-use nebula::{Service, Status, Stream};
+use nebula::{Service, Status};
 use tokio::time::{sleep, timeout};
 
 pub(crate) const SECOND: Duration = Duration::from_secs(1);

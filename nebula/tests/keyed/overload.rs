@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use nebula::Service;
+use nebula::call::Executed;
 use nebula::prelude::*;
 use nebula::testing::ms;
-use nebula::{Executed, Service};
 use tokio::time::{Instant, sleep};
 
 use crate::keyed::fixture::{CounterClient, SECOND, run, start};

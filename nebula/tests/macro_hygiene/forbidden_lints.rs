@@ -11,7 +11,8 @@ extern crate nebula;
 
 use std::io;
 
-use nebula::{Context, Incoming, Stream, api, service};
+use nebula::stream::{Incoming, Stream};
+use nebula::{Context, api, service};
 
 /// Never served, never called.
 #[service(global)]

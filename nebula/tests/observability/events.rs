@@ -4,7 +4,8 @@ use std::assert_matches;
 use std::time::Duration;
 
 use futures_util::StreamExt;
-use nebula::{DesiredState, Events, NodeEvent, ServiceEvent, ServiceState};
+use nebula::nodes::{Events, NodeEvent};
+use nebula::server::{DesiredState, ServiceEvent, ServiceState};
 use tokio::time::timeout;
 
 use crate::observability::span_recorder::{InnerClient, InnerHandler};

@@ -5,9 +5,9 @@ use std::io::{self, Write};
 use std::process::{Command, Output};
 use std::sync::Mutex;
 
+use nebula::nodes::{Events, NodeEvent};
 use nebula::prelude::*;
 use nebula::testing::Cluster;
-use nebula::{Events, NodeEvent};
 
 use crate::services::fixture::Site;
 

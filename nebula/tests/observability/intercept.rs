@@ -5,10 +5,11 @@ use std::future::ready;
 use std::time::Duration;
 
 use futures_util::StreamExt;
+use nebula::Node;
+use nebula::call::Executed;
 use nebula::intercept::{FinishedCall, Interceptor, Outgoing};
 use nebula::plugin::Refusal;
 use nebula::prelude::*;
-use nebula::{Executed, Node};
 use serde_json::json;
 
 use crate::services::fixture::{Notes, Site, until};

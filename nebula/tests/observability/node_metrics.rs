@@ -9,9 +9,10 @@ use metrics::{
     Counter, CounterFn, Gauge, GaugeFn, Histogram, HistogramFn, Key, KeyName, Metadata, Recorder,
     SharedString, Unit, set_default_local_recorder,
 };
+use nebula::Service;
+use nebula::nodes::NodeInfo;
 use nebula::plugin::{Hooks, Inbound, Plugin, Refusal};
 use nebula::prelude::*;
-use nebula::{NodeInfo, Service};
 use test_support::TestCa;
 
 use crate::observability::span_recorder::{InnerClient, InnerHandler};

@@ -52,7 +52,7 @@ async fn event_continues_the_trace_of_the_handler_that_publishes_it() {
 
     let client = ShopClient::new(&other);
     client.order(1).header("traceparent", TRACEPARENT).await.unwrap();
-    let expected = TRACEPARENT.parse::<nebula::TraceContext>().unwrap().trace_id();
+    let expected = TRACEPARENT.parse::<nebula::call::TraceContext>().unwrap().trace_id();
     let order = orders.next().await.unwrap().unwrap();
     assert_eq!(Received::trace(&order).unwrap().trace_id(), expected);
     assert_eq!(worked.recv().await.unwrap().unwrap().trace_id(), expected);

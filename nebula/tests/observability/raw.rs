@@ -2,8 +2,9 @@
 
 use std::assert_matches;
 
+use nebula::Node;
+use nebula::call::{Executed, TraceContext};
 use nebula::prelude::*;
-use nebula::{Executed, Node, TraceContext};
 use serde_json::{Value, json};
 
 use crate::observability::node_metrics::TestRecorder;

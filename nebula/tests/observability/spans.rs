@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::{self, Stream};
+use nebula::Status;
+use nebula::nodes::NodeId;
 use nebula::prelude::*;
 use nebula::testing::{Cluster, TestNode};
-use nebula::{NodeId, Status};
 
 use crate::observability::span_recorder::{
     EXPLICIT_TRACEPARENT, InnerClient, InnerHandler, OuterClient, RecordedSpan, Spans, ids, pass_on,

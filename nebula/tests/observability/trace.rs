@@ -1,6 +1,6 @@
 //! The propagation of trace headers.
 
-use nebula::NodeId;
+use nebula::nodes::NodeId;
 
 use crate::observability::span_recorder::{
     EXPLICIT_TRACEPARENT, InnerClient, InnerHandler, OuterClient, pass_on, read,

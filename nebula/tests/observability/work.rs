@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
+use nebula::call::TraceContext;
 use nebula::diagnostics::{WorkCondition, WorkReport};
+use nebula::event;
 use nebula::prelude::*;
 use nebula::stream::{self, StreamExt as _};
 use nebula::testing::Cluster;
-use nebula::{TraceContext, event};
 use serde::{Deserialize, Serialize};
 use test_support::isolate;
 use tokio::time::sleep;

@@ -2,8 +2,9 @@
 
 use std::sync::{Arc, Mutex};
 
+use nebula::NodeBuilder;
+use nebula::nodes::NodeId;
 use nebula::prelude::*;
-use nebula::{NodeBuilder, NodeId};
 
 /// A list of notes, in order.
 #[derive(Clone, Debug, Default)]

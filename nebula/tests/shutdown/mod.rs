@@ -10,9 +10,9 @@ use nebula::Service;
 use nebula::plugin::{Host, Plugin};
 use nebula::prelude::*;
 use nebula::pubsub::Received;
-use nebula::server::{Children, Restart};
 use nebula::shared::{Counter, Key};
 use nebula::testing::{Cluster, TestRealm, ms};
+use nebula::{Children, Restart};
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 

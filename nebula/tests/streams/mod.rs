@@ -273,7 +273,7 @@ impl Fixture {
     }
 }
 
-async fn all<T, E>(mut items: nebula::Streaming<T, E>) -> Result<Vec<T>, CallError<E>> {
+async fn all<T, E>(mut items: nebula::stream::Streaming<T, E>) -> Result<Vec<T>, CallError<E>> {
     let mut all = Vec::new();
     while let Some(item) = items.next().await {
         all.push(item?);

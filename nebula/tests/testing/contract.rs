@@ -5,7 +5,7 @@ use std::fs;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 
-use nebula::Serve;
+use nebula::server::Serve;
 use nebula::testing::assert_contract;
 use tempfile::tempdir;
 

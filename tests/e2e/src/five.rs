@@ -3,7 +3,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use nebula::Node;
-use nebula::nodes::Topology;
+use nebula::Topology;
 
 use crate::patience::until;
 use crate::store::{Mark, Store, serving};

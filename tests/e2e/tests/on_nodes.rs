@@ -2,7 +2,8 @@
 
 #![deny(warnings)]
 
-use nebula::{Roles, on_nodes, roles};
+use nebula::nodes::Roles;
+use nebula::{on_nodes, roles};
 
 on_nodes!(&db {
     /// A module that only exists in builds with the role.

@@ -5,9 +5,10 @@ use std::sync::atomic::{AtomicBool, AtomicU32};
 use std::time::Duration;
 
 use exporters::spans::Spans;
+use nebula::call::TraceContext;
 use nebula::plugins::Cache;
 use nebula::prelude::*;
-use nebula::{NodeBuilder, Service, Status, TraceContext};
+use nebula::{NodeBuilder, Service, Status};
 use nebula_gateway::Gateway;
 use nebula_jobs::testing::MemoryStore;
 use opentelemetry::baggage::BaggageExt as _;

@@ -226,7 +226,7 @@ pub(crate) enum CliCommand {
     Trace {
         /// Trace id from `doctor`, `work NAME`, `call --trace` or the header `nebula-trace-id`
         #[arg(value_parser = crate::trace::parse_id)]
-        id: nebula::TraceContext,
+        id: nebula::call::TraceContext,
     },
     /// List running and recently failed calls
     ///

@@ -4,8 +4,9 @@ use std::collections::VecDeque;
 use std::time::{Duration, SystemTime};
 
 use futures_util::{StreamExt as _, stream};
+use nebula::Node;
 use nebula::diagnostics::PastFigures;
-use nebula::{Node, NodeId};
+use nebula::nodes::NodeId;
 use serde_json::{Value, json};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
@@ -67,7 +68,7 @@ impl CachedMetrics {
 
 /// The metrics summed over all nodes, newest first.
 async fn query_all(node: &Node, span: Duration) -> Vec<PastFigures> {
-    let ids = Vec::from_iter(remote_nodes(node).iter().map(nebula::NodeInfo::id));
+    let ids = Vec::from_iter(remote_nodes(node).iter().map(nebula::nodes::NodeInfo::id));
     let responses = stream::iter(ids)
         .map(|id| node.cluster().figures(id, span))
         .buffer_unordered(MAX_CONCURRENT_QUERIES);

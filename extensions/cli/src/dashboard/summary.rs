@@ -6,8 +6,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use nebula::Node;
 use nebula::diagnostics::ClusterHistory;
-use nebula::{Node, NodeId};
+use nebula::nodes::NodeId;
 use serde_json::{Value, json};
 use tokio::sync::Mutex;
 use tokio::task::JoinHandle;

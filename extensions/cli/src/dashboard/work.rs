@@ -10,8 +10,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::SystemTime;
 
+use nebula::Node;
+use nebula::call::TraceContext;
 use nebula::diagnostics::{FailureCause, WorkKind};
-use nebula::{Node, TraceContext};
 use serde::Serialize;
 use serde_json::{Value, json};
 

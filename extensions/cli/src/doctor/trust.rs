@@ -13,7 +13,7 @@ mod cli_files;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::SystemTime;
 
-use nebula::NodeId;
+use nebula::nodes::NodeId;
 use nebula::trust::{Certificate, Role, TrustStatus, Utc};
 
 use self::authorities::check_authorities;

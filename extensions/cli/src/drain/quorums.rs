@@ -8,8 +8,9 @@
 use std::collections::BTreeSet;
 use std::slice;
 
+use nebula::Node;
 use nebula::diagnostics::NodeReport;
-use nebula::{Node, NodeInfo};
+use nebula::nodes::NodeInfo;
 
 use crate::confirm::confirm;
 use crate::error::CommandError;

@@ -134,7 +134,7 @@ fn address_files(
     fs::read_dir(process.join("fd")).into_iter().flatten().flatten().filter_map(move |descriptor| {
         let path = fs::read_link(descriptor.path()).ok()?;
         let (id, _) = path.file_name()?.to_str()?.strip_suffix(".addr")?.split_once('.')?;
-        id.parse::<nebula::NodeId>()
+        id.parse::<nebula::nodes::NodeId>()
             .ok()
             .filter(|_| runtime_dir.is_none_or(|dir| path.starts_with(dir)))?;
         let realm = path.parent()?.file_name()?.to_str()?.to_owned();

@@ -5,8 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::IsTerminal as _;
 
 use futures_util::stream::{Stream, StreamExt as _};
+use nebula::CallError;
+use nebula::call::Executed;
 use nebula::call::{Entry, NodeRef};
-use nebula::{CallError, Executed};
 use serde::Serialize;
 use serde_json::value::RawValue;
 
@@ -217,8 +218,8 @@ impl OutcomeCounts {
 
 #[cfg(test)]
 mod tests {
-    use nebula::NodeId;
     use nebula::call::AttemptLog;
+    use nebula::nodes::NodeId;
 
     use super::*;
 

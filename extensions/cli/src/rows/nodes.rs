@@ -6,8 +6,9 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use macula::discard::Discard as _;
+use nebula::Node;
 use nebula::diagnostics::{Departure, is_internal_service};
-use nebula::{Node, NodeInfo};
+use nebula::nodes::NodeInfo;
 use serde::Serialize;
 use tokio::time::{sleep, timeout};
 

@@ -12,8 +12,9 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use futures_util::{StreamExt as _, stream};
+use nebula::nodes::{NodeId, NodeInfo};
 use nebula::trust::{Certificate, CertificateError};
-use nebula::{Node, NodeId, NodeInfo, Selector, nodes};
+use nebula::{Node, Selector, nodes};
 use tokio::time::timeout;
 
 use crate::error::CommandError;

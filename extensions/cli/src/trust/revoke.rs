@@ -9,8 +9,9 @@
 use std::io::{self, IsTerminal as _};
 use std::time::{Duration, SystemTime};
 
+use nebula::Node;
+use nebula::nodes::NodeInfo;
 use nebula::trust::{Certificate, Role, Utc};
-use nebula::{Node, NodeInfo};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 

@@ -7,7 +7,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures_util::future::join_all;
-use nebula::{CallError, NodeId};
+use nebula::CallError;
+use nebula::nodes::NodeId;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 

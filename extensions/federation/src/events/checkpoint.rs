@@ -2,8 +2,8 @@
 
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
-use nebula::NodeId;
 use nebula::bridging::EventCursor;
+use nebula::nodes::NodeId;
 use serde::{Deserialize, Serialize};
 
 use super::contract::FeedState;

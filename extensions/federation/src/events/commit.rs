@@ -14,8 +14,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use nebula::NodeId;
 use nebula::bridging::GroupBacklog;
+use nebula::nodes::NodeId;
 use nebula_util::discard::Discard as _;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};

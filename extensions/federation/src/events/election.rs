@@ -9,8 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::SystemTime;
 
 use macula::directory::{MAX_METHODS, View};
-use nebula::NodeId;
 use nebula::bridging::IMPORTS_PREFIX;
+use nebula::nodes::NodeId;
 
 use crate::offers::serving_records;
 use crate::state::{BridgeState, list_marker};

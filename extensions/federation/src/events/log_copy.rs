@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use macula::Mesh;
 use macula::trust::access::Permission;
-use nebula::{CallError, Context, Node, NodeId};
+use nebula::nodes::NodeId;
+use nebula::{CallError, Context, Node};
 use tokio::time::{Instant, sleep};
 
 use super::checkpoint::Checkpoint;

@@ -15,8 +15,8 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use nebula::NodeId;
 use nebula::bridging::EventCursor;
+use nebula::nodes::NodeId;
 
 use super::contract::FeedState;
 use super::log::LogOffset;

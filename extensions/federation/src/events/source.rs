@@ -11,7 +11,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use nebula::NodeId;
+use nebula::nodes::NodeId;
 use nebula_util::discard::Discard as _;
 use tokio::time::{Instant, sleep};
 

@@ -8,8 +8,9 @@ use std::sync::atomic::Ordering::SeqCst;
 use futures_util::future::join_all;
 use macula::sync::Mutex;
 use nebula::prelude::*;
+use nebula::stream::Stream;
 use nebula::testing::ms;
-use nebula::{Service, Stream, stream};
+use nebula::{Service, stream};
 use nebula_federation::{Bridge, Quota};
 use tokio::time::sleep;
 

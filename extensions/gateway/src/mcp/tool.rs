@@ -1,8 +1,9 @@
 //! Maps a method to an MCP tool: name, definition and result.
 
 use futures_util::StreamExt as _;
+use nebula::Status;
+use nebula::call::Executed;
 use nebula::nodes::{MethodDescription, ServiceDescription};
-use nebula::{Executed, Status};
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 use tokio::time::{Instant, timeout};

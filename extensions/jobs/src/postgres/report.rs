@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::TryFutureExt as _;
 use futures_util::future::join_all;
 use macula::sync::Mutex;
-use nebula::NodeId;
+use nebula::nodes::NodeId;
 use tokio::time::timeout;
 use tokio_postgres::types::Type;
 

@@ -15,10 +15,11 @@ use std::time::{Duration, SystemTime};
 
 use futures_util::FutureExt as _;
 use macula::directory::NodeStatus;
+use nebula::call::TraceContext;
 use nebula::call::{JOB_HEADER, StoredCall, TRACEPARENT_HEADER};
 use nebula::codec::{self, Format};
 use nebula::diagnostics::recording::{WorkOutcome, WorkStart};
-use nebula::{CallError, Node, TraceContext};
+use nebula::{CallError, Node};
 use nebula_util::discard::Discard as _;
 use tokio::time::Instant;
 use tracing::Instrument as _;

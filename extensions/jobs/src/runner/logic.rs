@@ -5,8 +5,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use nebula::CallError;
+use nebula::call::Executed;
 use nebula::call::{KEY_HEADER, Outcome as CallOutcome, StoredCall};
-use nebula::{CallError, Executed};
 use nebula_util::backoff::{Backoff, jitter};
 
 use super::isolation;

@@ -42,9 +42,10 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use macula::sync::Mutex;
+use nebula::call::Idempotent;
 use nebula::call::{KEY_HEADER, StoreError, StoredCall};
 use nebula::codec::{self, Format};
-use nebula::{Call, Idempotent, Node};
+use nebula::{Call, Node};
 use serde::de::DeserializeOwned;
 
 use self::table::Table;

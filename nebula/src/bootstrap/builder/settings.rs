@@ -241,7 +241,8 @@ impl NodeBuilder {
     /// Without this setting, the build is assumed to include everything.
     ///
     /// ```
-    /// # use nebula::{Node, Roles};
+    /// # use nebula::Node;
+    /// # use nebula::nodes::Roles;
     /// # #[tokio::main]
     /// # async fn main() {
     /// // What `nebula::roles![db, web]` gives when built for `db` alone:

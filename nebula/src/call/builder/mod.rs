@@ -170,7 +170,7 @@ impl<'a, M: Method> Call<'a, M> {
     /// # trait Render { #[api(idempotent)] async fn frame(&self, number: u32) -> Vec<u8>; }
     /// # async fn run(render: RenderClient) -> nebula::Result<()> {
     /// let call = render.frame(7);
-    /// let has_model = |node: &nebula::NodeInfo| node.gauge("model_loaded") == Some(1.0);
+    /// let has_model = |node: &nebula::nodes::NodeInfo| node.gauge("model_loaded") == Some(1.0);
     /// let image = call.pick_with_failover(move |nodes| nodes.iter().find(has_model)).await?;
     /// # Ok(())
     /// # }

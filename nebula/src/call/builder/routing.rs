@@ -36,7 +36,7 @@ impl<M: Method, Targets> Call<'_, M, Targets> {
     /// rest to the other nodes. The calls in the share [`prefer`](Self::prefer) the group.
     ///
     /// The side is random, unless the call has a [`share_key`](Self::share_key) or a
-    /// [sticky](crate::Policy::sticky) policy.
+    /// [sticky](crate::nodes::Policy::sticky) policy.
     ///
     /// The fraction is a ceiling, even while the other nodes are slow or ejected. The group gets
     /// another call only if all of those are unreachable, or the call has failed over from each. Use
@@ -62,7 +62,7 @@ impl<M: Method, Targets> Call<'_, M, Targets> {
 
     /// Makes the side of a [`share`](Self::share) depend on this key, such as a user id. All
     /// callers map a given key to the same side, and a key in the share stays there when the
-    /// fraction grows. The key is hashed as for [`Policy::sticky`](crate::Policy::sticky).
+    /// fraction grows. The key is hashed as for [`Policy::sticky`](crate::nodes::Policy::sticky).
     pub fn share_key(mut self, key: impl Hash) -> Self {
         self.spec.options = self.spec.options.share_key(key);
         self

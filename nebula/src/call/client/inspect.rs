@@ -25,7 +25,7 @@ impl<M: Method, Targets> Call<'_, M, Targets> {
     /// Reports which known nodes are eligible for the call and why the others are excluded,
     /// according to this node's current view.
     ///
-    /// This is the report in [`NoProvider`](crate::call::CallError::NoProvider) when no node is
+    /// This is the report in [`NoProvider`](crate::CallError::NoProvider) when no node is
     /// eligible, followed by the members of the service that are lost or not up. It sends nothing
     /// and never waits, whereas the call itself would wait while this node is still joining.
     ///

@@ -22,7 +22,7 @@ const MAX_NAMES_IN_MESSAGE: usize = 3;
 /// Explains why no node was eligible for a call: names the requested method, and why each known
 /// node was excluded.
 ///
-/// For an unsent call ([`Call::why`](crate::call::Call::why)), the report may also list eligible
+/// For an unsent call ([`Call::why`](crate::Call::why)), the report may also list eligible
 /// nodes. `Display` is one sentence that names up to three nodes; `{:#}` adds one line per node, up
 /// to 256 lines. One pointer wide.
 #[derive(Clone, Debug, Eq, PartialEq)]

@@ -42,7 +42,8 @@ impl CallError {
     /// `#[error(transparent)]` does not do.
     ///
     /// ```
-    /// use nebula::{CallError, Executed};
+    /// use nebula::CallError;
+    /// use nebula::call::Executed;
     ///
     /// fn is_safe_to_retry(error: &anyhow::Error) -> bool {
     ///     CallError::find(error).is_some_and(|failure| failure.executed() == Executed::No)

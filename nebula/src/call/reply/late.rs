@@ -113,7 +113,7 @@ impl<T, E> Votes<T, E> {
     /// the results arrive. The stream ends by the call's deadline, and does not borrow the votes.
     ///
     /// A straggler has [`CallError::Cancelled`] if it exceeded the
-    /// [budget](crate::Options::straggler_budget), if the call [cancels](crate::Stragglers::Cancel)
+    /// [budget](crate::Options::straggler_budget), if the call [cancels](crate::call::Stragglers::Cancel)
     /// its stragglers, or if this node has stopped. Values are not checked by `success`. Each entry
     /// is yielded once, even among several streams or clones of the votes.
     ///
@@ -122,7 +122,7 @@ impl<T, E> Votes<T, E> {
     ///
     /// ```
     /// # use futures_util::StreamExt;
-    /// # async fn run(votes: nebula::Votes<()>) {
+    /// # async fn run(votes: nebula::call::Votes<()>) {
     /// let mut stragglers = votes.stragglers();
     /// while let Some(entry) = stragglers.next().await {
     ///     if entry.result.is_err() {

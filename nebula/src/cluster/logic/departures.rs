@@ -82,7 +82,7 @@ pub struct Departure {
     /// tags, and serves one of the same services. If the departed node had no services, the
     /// replacement must have none either, and must have run for a minute.
     pub replaced_by: Option<String>,
-    /// Whether an operator has marked it as [not expected back](crate::ClusterHandle::forget).
+    /// Whether an operator has marked it as [not expected back](crate::nodes::ClusterHandle::forget).
     pub is_forgotten: bool,
     /// Whether it was removed because its certificate is revoked.
     #[serde(default)]

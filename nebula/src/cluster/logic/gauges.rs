@@ -12,14 +12,14 @@ pub(crate) const MAX_NAME_BYTES: usize = 32;
 const MAX_AGE: Duration = Duration::from_secs(15);
 
 /// The [gauges](crate::Node::gauge) of one node in a snapshot: see
-/// [`NodeInfo::gauges`](crate::NodeInfo::gauges).
+/// [`NodeInfo::gauges`](crate::nodes::NodeInfo::gauges).
 ///
 /// Build one to test a closure that chooses nodes:
 ///
 /// ```
 /// use nebula::nodes::{GaugeValues, NodeFacts, NodeInfo};
 ///
-/// let mut facts = NodeFacts::new(nebula::NodeId::from_bytes([1; 32]), "gpu-1");
+/// let mut facts = NodeFacts::new(nebula::nodes::NodeId::from_bytes([1; 32]), "gpu-1");
 /// facts.gauges = GaugeValues::from_iter([("gpu_free_mb", 11_500.0)]);
 /// assert_eq!(NodeInfo::new(facts).gauge("gpu_free_mb"), Some(11_500.0));
 /// ```

@@ -67,7 +67,7 @@ pub struct Runtime {
     /// The machine's name: the environment variable `NEBULA_MACHINE`, or else the host name.
     /// Truncated to 63 bytes.
     pub machine: Box<str>,
-    /// Whether an operator has [drained the node](crate::ClusterHandle::drain).
+    /// Whether an operator has [drained the node](crate::nodes::ClusterHandle::drain).
     pub is_drained: bool,
     /// How many calls of the last second returned an application error.
     pub errors_per_second: u32,

@@ -23,7 +23,8 @@ use crate::contract::error::Error;
 /// The configured nodes and their tags, from code or from TOML.
 ///
 /// ```
-/// # use nebula::nodes::{Topology, TopologyError, tag};
+/// # use nebula::Topology;
+/// # use nebula::nodes::{TopologyError, tag};
 /// # fn main() -> Result<(), TopologyError> {
 /// let topology = Topology::new().node("db-1@h1", ["db"])?.node("web@h2", ["web", "edge"])?;
 /// let written = "

@@ -33,7 +33,7 @@ impl ContextExtras {
 impl Context {
     /// Adds a header to the reply, even if the method returns an application error. Replaces an
     /// earlier value of the same key. Callers read it with [`Call::reply`](crate::Call::reply), or
-    /// for each node with [`Replies::headers`](crate::Replies::headers). The limits are those of
+    /// for each node with [`Replies::headers`](crate::call::Replies::headers). The limits are those of
     /// [`Call::header`](crate::Call::header).
     ///
     /// Headers can be added until the method and the plugins around it have returned: in the

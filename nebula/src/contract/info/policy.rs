@@ -92,7 +92,7 @@ impl Policy {
     /// hashed as they are in memory, which differs between machines of different byte order.
     ///
     /// ```
-    /// use nebula::Policy;
+    /// use nebula::nodes::Policy;
     /// assert_eq!(Policy::sticky(("cart", 42_u64)), Policy::sticky(("cart", 42_u64)));
     /// ```
     pub fn sticky(key: impl Hash) -> Self {
@@ -107,7 +107,7 @@ impl Policy {
     /// then run on several nodes concurrently.
     ///
     /// ```
-    /// use nebula::Policy;
+    /// use nebula::nodes::Policy;
     /// assert_ne!(Policy::sticky_bounded("video-7"), Policy::sticky("video-7"));
     /// ```
     pub fn sticky_bounded(key: impl Hash) -> Self {

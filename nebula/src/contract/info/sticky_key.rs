@@ -13,7 +13,7 @@ use std::hash::{Hash, Hasher};
 use macula::identity::NodeId;
 use nebula_util::fnv::{FNV_OFFSET, fnv1a};
 
-/// The hash of a key for [`Policy::sticky`](crate::Policy::sticky).
+/// The hash of a key for [`Policy::sticky`](crate::nodes::Policy::sticky).
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub struct StickyKey(u64);
 
@@ -22,7 +22,7 @@ impl StickyKey {
     /// its keys.
     pub const PARTS: usize = 64;
 
-    /// The hash of a key, as for [`Policy::sticky`](crate::Policy::sticky).
+    /// The hash of a key, as for [`Policy::sticky`](crate::nodes::Policy::sticky).
     pub fn of(key: &(impl Hash + ?Sized)) -> Self {
         let mut hasher = StableHasher(FNV_OFFSET);
         key.hash(&mut hasher);

@@ -22,9 +22,10 @@ pub(crate) mod optional;
 mod response;
 #[cfg(test)]
 mod tests;
-mod value;
+pub(crate) mod value;
 pub(crate) mod withheld;
 
 pub use bytes::{MAX_BYTES, MalformedStatus};
 pub use into::IntoStatus;
-pub use value::{Reference, Status};
+pub use value::Reference;
+pub(crate) use value::Status;

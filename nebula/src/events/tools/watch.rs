@@ -61,7 +61,7 @@ impl WatchedEvent {
     }
 }
 
-/// Copies of the events of one type: see [`ClusterHandle::watch_events`](crate::ClusterHandle::watch_events).
+/// Copies of the events of one type: see [`ClusterHandle::watch_events`](crate::nodes::ClusterHandle::watch_events).
 pub struct EventWatch(pub(crate) mpsc::Receiver<TapItem>);
 
 pub(crate) enum TapItem {

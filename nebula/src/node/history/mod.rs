@@ -22,7 +22,7 @@ const MAX_INCIDENTS: usize = 512;
 const DEDUP_WINDOW: Duration = Duration::from_secs(15);
 
 /// Membership changes in the last day: see
-/// [`ClusterHandle::history`](crate::ClusterHandle::history).
+/// [`ClusterHandle::history`](crate::nodes::ClusterHandle::history).
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct ClusterHistory {

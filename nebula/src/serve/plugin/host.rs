@@ -200,7 +200,7 @@ impl fmt::Debug for Host {
 /// The values stay in this process, and their size is not limited.
 ///
 /// ```
-/// use nebula::Extensions;
+/// use nebula::server::Extensions;
 ///
 /// struct Hits(std::sync::atomic::AtomicU64);
 /// let extensions = Extensions::default();

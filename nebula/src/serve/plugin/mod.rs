@@ -180,7 +180,7 @@ pub trait Plugin: Send + Sync + 'static {
     /// nodes. The `impl` needs [`#[plugin]`](macro@crate::plugin), or [`Hooks::RESYNC`].
     ///
     /// **Guarantee:** write the source of truth, and then await [`all`](crate::Call::all) until its
-    /// result [is complete](crate::Replies::is_complete). From then on, no provider with this hook
+    /// result [is complete](crate::call::Replies::is_complete). From then on, no provider with this hook
     /// that is in contact with the cluster answers a call from older state: it has run the method,
     /// or runs this hook first.
     ///
@@ -231,7 +231,7 @@ pub trait Plugin: Send + Sync + 'static {
     ///   behind a partition before its crash. Nodes that get a new key at each start avoid that.
     /// - Only calls of the service are covered, so read the state through a client. A stream that
     ///   is open continues for the grace period, and [`Cache`](crate::plugins::Cache) keeps its
-    ///   replies. For other state, see [`NodeEvent::Rejoined`](crate::NodeEvent::Rejoined).
+    ///   replies. For other state, see [`NodeEvent::Rejoined`](crate::nodes::NodeEvent::Rejoined).
     /// - The hook waits for earlier calls, which could store old state. A local call runs only while
     ///   its caller polls it, so one that is parked keeps the provider closed, as `nebula doctor`
     ///   reports. An open local stream runs in a task instead, like a remote one: it has no

@@ -25,7 +25,7 @@ use super::tables::{ErasedValue, ValuesByDomain};
 /// A value keeps the type it was stored with: `put("hits", 0)` stores an `i32`.
 ///
 /// ```
-/// use nebula::Registry;
+/// use nebula::registry::Registry;
 ///
 /// # fn main() -> nebula::Result<()> {
 /// let registry = Registry::default();             // or use a node's registry

@@ -2,7 +2,7 @@
 //! [extensions](crate::Node::extensions).
 //!
 //! ```
-//! use nebula::Registry;
+//! use nebula::registry::Registry;
 //!
 //! let registry = Registry::default();             // or use a node's registry
 //! registry.domain("billing").put("rate", 19_u32);
@@ -47,7 +47,7 @@ use tables::{SharedNameTable, UniqueNameTable};
 /// [extensions](crate::ServiceHandle::extensions).
 ///
 /// ```
-/// use nebula::Registry;
+/// use nebula::registry::Registry;
 ///
 /// # fn main() -> nebula::Result<()> {
 /// let registry = Registry::default();             // or use a node's registry

@@ -2,10 +2,11 @@
 
 use std::assert_matches;
 
+use nebula::Node;
 use nebula::call::CastCounts;
+use nebula::call::Executed;
 use nebula::prelude::*;
 use nebula::testing::{Cluster, TestNode};
-use nebula::{Executed, Node};
 use tokio::time::{Instant, sleep};
 
 use crate::calls::discovery::fixture::{

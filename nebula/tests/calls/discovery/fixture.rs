@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use nebula::ServiceInstance;
+use nebula::nodes::ServiceInstance;
 use nebula::prelude::*;
 use serde::{Deserialize, Serialize};
 

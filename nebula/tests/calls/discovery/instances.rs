@@ -2,8 +2,10 @@
 
 use std::time::SystemTime;
 
+use nebula::Service;
+use nebula::nodes::ServiceInstance;
+use nebula::server::{DesiredState, ServiceState};
 use nebula::testing::Cluster;
-use nebula::{DesiredState, Service, ServiceInstance, ServiceState};
 use tokio::time::Instant;
 
 use crate::calls::discovery::fixture::{Lines, MS, SECOND, Store, ZERO, names};

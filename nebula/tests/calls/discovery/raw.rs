@@ -4,7 +4,7 @@ use std::assert_matches;
 use std::future::pending;
 use std::sync::{Arc, Mutex};
 
-use nebula::Executed;
+use nebula::call::Executed;
 use nebula::plugin::{Hooks, Inbound, Plugin, Refusal};
 use nebula::prelude::*;
 use nebula::testing::{Cluster, TestNode};

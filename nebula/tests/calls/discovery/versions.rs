@@ -4,9 +4,10 @@ use std::assert_matches;
 use std::io::{self, Write};
 use std::sync::{Arc, Mutex};
 
+use nebula::Service;
+use nebula::nodes::VersionRequirement;
 use nebula::prelude::*;
 use nebula::testing::Cluster;
-use nebula::{Service, VersionRequirement};
 
 use crate::calls::discovery::fixture::{SECOND, Store, UsersClient, names};
 

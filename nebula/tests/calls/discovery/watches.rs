@@ -3,8 +3,9 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
 
+use nebula::Service;
+use nebula::server::ServiceState;
 use nebula::testing::Cluster;
-use nebula::{Service, ServiceState};
 use tokio::time::timeout;
 
 use crate::calls::discovery::fixture::{Lines, SECOND, Store, names};

@@ -2,7 +2,8 @@
 
 use std::assert_matches;
 
-use nebula::call::{CallError, Executed, SignatureKey};
+use nebula::CallError;
+use nebula::call::{Executed, SignatureKey};
 use nebula::prelude::*;
 
 use crate::calls::failures::fixture::{Site, met};

@@ -7,9 +7,11 @@ use std::time::Duration;
 
 use futures_util::{FutureExt, StreamExt};
 use macula::MemoryNetwork;
-use nebula::call::{CallError, Executed};
+use nebula::CallError;
+use nebula::call::Executed;
+use nebula::call::QuorumError;
 use nebula::prelude::*;
-use nebula::{ExtendError, QuorumError};
+use nebula::server::ExtendError;
 use tokio::time::{Instant, sleep};
 
 use crate::calls::failures::fixture::{Site, met};
@@ -416,8 +418,9 @@ async fn quorum_reports_the_deadline_for_every_node_when_all_time_out_together()
         for required in 1..=3 {
             let error = client.work().quorum(at_least(required)).await.unwrap_err();
             let QuorumError::Deadline(replies) = error else { panic!("{error:?}") };
-            let late =
-                |entry: &nebula::Entry<_>| matches!(entry.result, Err(CallError::Deadline(_)));
+            let late = |entry: &nebula::call::Entry<_>| {
+                matches!(entry.result, Err(CallError::Deadline(_)))
+            };
             assert!(replies.iter().all(late), "{replies:?}");
         }
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use macula::Limits;
-use nebula::call::CallError;
+use nebula::CallError;
 use nebula::prelude::*;
 use tokio::time::{Instant, sleep, timeout};
 

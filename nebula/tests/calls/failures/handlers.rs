@@ -3,7 +3,8 @@
 use std::assert_matches;
 use std::time::Duration;
 
-use nebula::call::{CallError, Executed, Outcome, Phase};
+use nebula::CallError;
+use nebula::call::{Executed, Outcome, Phase};
 use tokio::time::Instant;
 
 use crate::calls::failures::fixture::{PATIENCE, Site, met};

@@ -4,8 +4,9 @@ use std::assert_matches;
 use std::time::Duration;
 
 use macula::Limits;
+use nebula::CallError;
 use nebula::Node;
-use nebula::call::{CallError, Executed};
+use nebula::call::Executed;
 use tokio::time::{Instant, timeout};
 
 use crate::calls::failures::fixture::{PATIENCE, Site, met};

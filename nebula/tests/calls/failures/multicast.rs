@@ -4,9 +4,11 @@ use std::assert_matches;
 use std::time::Duration;
 
 use futures_util::StreamExt;
-use nebula::call::{CallError, Executed, FirstError, QuorumError};
+use nebula::CallError;
+use nebula::Node;
+use nebula::call::Stragglers;
+use nebula::call::{Executed, FirstError, QuorumError};
 use nebula::prelude::*;
-use nebula::{Node, Stragglers};
 use tokio::time::{Instant, timeout};
 
 use crate::calls::failures::fixture::{PATIENCE, Site, met};
@@ -165,7 +167,7 @@ async fn quorum_succeeds_with_one_failed_and_one_hanging_node() {
 #[tokio::test(start_paused = true)]
 async fn stragglers_are_cancelled_or_finish_as_configured() {
     let row = ScriptedCluster::new(&[Behavior::Answer, Behavior::Wait, Behavior::Answer]).await;
-    row.desk.act().stragglers(nebula::Stragglers::Cancel).quorum(majority()).await.unwrap();
+    row.desk.act().stragglers(nebula::call::Stragglers::Cancel).quorum(majority()).await.unwrap();
     timeout(LIMIT / 2, row.handlers[1].until("was dropped", |count| count.dropped == 1))
         .await
         .unwrap();

@@ -1,6 +1,6 @@
 //! Duplicate and invalid names.
 
-use nebula::nodes::Topology;
+use nebula::Topology;
 use nebula::prelude::*;
 
 use crate::calls::failures::fixture::{Site, met};

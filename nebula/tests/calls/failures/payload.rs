@@ -4,8 +4,9 @@ use std::assert_matches;
 use std::time::Duration;
 
 use macula::Limits;
+use nebula::CallError;
 use nebula::Node;
-use nebula::call::{CallError, Executed, Outcome};
+use nebula::call::{Executed, Outcome};
 
 use crate::calls::failures::fixture::{PATIENCE, Site, met};
 use crate::calls::failures::scripted_service::{Behavior, DeskClient, TestHandler};

@@ -2,8 +2,10 @@
 
 use std::assert_matches;
 
-use nebula::call::{CallError, Executed, QuorumError};
-use nebula::nodes::{SelectorFault, Topology};
+use nebula::CallError;
+use nebula::Topology;
+use nebula::call::{Executed, QuorumError};
+use nebula::nodes::SelectorFault;
 use nebula::prelude::*;
 use tokio::time::Instant;
 

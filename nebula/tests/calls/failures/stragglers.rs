@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::time::Duration;
 
-use nebula::Stragglers::{Cancel, Finish};
-use nebula::call::CallError;
+use nebula::CallError;
+use nebula::call::Stragglers::{Cancel, Finish};
 use nebula::prelude::*;
 use tokio::time::{Instant, sleep};
 

@@ -3,7 +3,8 @@
 use std::assert_matches;
 
 use macula::identity::NodeId;
-use nebula::call::{CallError, Executed};
+use nebula::CallError;
+use nebula::call::Executed;
 use nebula::prelude::*;
 use tokio::time::Instant;
 

@@ -7,9 +7,10 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use macula::Limits;
-use nebula::ExtendError;
-use nebula::call::{CallError, Executed};
+use nebula::CallError;
+use nebula::call::Executed;
 use nebula::prelude::*;
+use nebula::server::ExtendError;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use tokio::time::{Instant, sleep, timeout};
 

@@ -5,10 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use nebula::nodes::Gauge;
 use nebula::nodes::GaugeError;
 use nebula::prelude::*;
 use nebula::testing::{Cluster, ms, run};
-use nebula::{Gauge, Options, Score};
+use nebula::{Options, Score};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tokio::sync::Semaphore;

@@ -4,8 +4,8 @@ use std::assert_matches;
 use std::sync::atomic::Ordering::SeqCst;
 
 use futures_util::StreamExt;
-use nebula::Stragglers::{Cancel, Finish};
 use nebula::call::Outcome;
+use nebula::call::Stragglers::{Cancel, Finish};
 use nebula::prelude::*;
 use nebula::testing::{ms, run};
 use tokio::time::{Instant, sleep};

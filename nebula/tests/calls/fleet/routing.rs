@@ -5,9 +5,10 @@ use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::SeqCst;
 
 use futures_util::{StreamExt, stream};
+use nebula::nodes::Routing;
 use nebula::prelude::*;
 use nebula::testing::{ms, run};
-use nebula::{Routing, Service, Share};
+use nebula::{Service, Share};
 use tokio::time::sleep;
 
 use super::fixture::*;

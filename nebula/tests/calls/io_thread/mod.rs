@@ -5,7 +5,7 @@ mod outside_tokio;
 
 use std::time::Duration;
 
-use nebula::Io;
+use nebula::nodes::Io;
 use nebula::prelude::*;
 use tokio::runtime::Handle;
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use nebula::Policy;
+use nebula::nodes::Policy;
 use nebula::prelude::*;
 use nebula::testing::{Cluster, ms, run};
 use tokio::time::sleep;

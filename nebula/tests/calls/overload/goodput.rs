@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use nebula::Executed;
+use nebula::call::Executed;
 use nebula::plugins::{ConcurrencyLimit, RateLimit, Timeout};
 use nebula::testing::{Cluster, ms, run};
 use tokio::time::sleep;

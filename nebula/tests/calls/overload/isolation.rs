@@ -5,9 +5,10 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::SeqCst;
 
+use nebula::call::Stragglers;
 use nebula::prelude::*;
 use nebula::testing::{ms, run};
-use nebula::{Priority, Service, Stragglers};
+use nebula::{Priority, Service};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 

@@ -1,6 +1,6 @@
 //! When a preferred node cannot keep up, calls spill over to other nodes, within the retry budget.
 
-use nebula::Policy;
+use nebula::nodes::Policy;
 use nebula::prelude::*;
 use nebula::testing::{ms, run};
 use tokio::time::sleep;

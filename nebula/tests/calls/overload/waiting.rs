@@ -5,9 +5,10 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::SeqCst;
 
+use nebula::call::Executed;
 use nebula::prelude::*;
+use nebula::stream;
 use nebula::testing::{ms, run};
-use nebula::{Executed, stream};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 

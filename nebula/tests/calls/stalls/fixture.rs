@@ -30,7 +30,7 @@ pub(super) trait Reports {
     async fn count(&self, millis: u64) -> impl Stream<Item = u32>;
     /// Starts to read after `millis`, and returns the number of items.
     #[api(idempotent)]
-    async fn import(&self, millis: u64, items: nebula::Incoming<u32>) -> usize;
+    async fn import(&self, millis: u64, items: nebula::stream::Incoming<u32>) -> usize;
 }
 
 #[derive(Default)]
@@ -75,7 +75,7 @@ impl Reports for Worker {
         })
     }
 
-    async fn import(&self, millis: u64, items: nebula::Incoming<u32>) -> usize {
+    async fn import(&self, millis: u64, items: nebula::stream::Incoming<u32>) -> usize {
         self.write(millis).await;
         items.count().await
     }

@@ -215,7 +215,8 @@ fn closure_picks_a_node_again_that_did_not_answer_its_ping() {
         cluster.kill(&site.servers[0].0);
         cluster.pause(&site.servers[1].0);
         cluster.kill(&site.servers[2].0);
-        let first = |nodes: nebula::Nodes| nodes.iter().min_by_key(|it| it.name().to_owned());
+        let first =
+            |nodes: nebula::nodes::Nodes| nodes.iter().min_by_key(|it| it.name().to_owned());
         let (reply, ()) =
             join!(site.reports.read(0, Vec::new()).pick_with_failover(first), async {
                 sleep(ms(1500)).await;

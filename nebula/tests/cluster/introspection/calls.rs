@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use nebula::NodeRef;
+use nebula::Selector;
 use nebula::call::CandidateReport;
-use nebula::nodes::{Selector, node as named};
+use nebula::call::NodeRef;
+use nebula::nodes::node as named;
 use nebula::prelude::*;
 use tokio::time::Instant;
 

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use nebula::nodes::{NodeFacts, NodeInfo, Nodes, Selector, node as named};
+use nebula::Selector;
+use nebula::nodes::{NodeFacts, NodeInfo, Nodes, node as named};
 use nebula::prelude::*;
 use tokio::time::{Instant, sleep};
 

@@ -7,10 +7,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
 use macula::IncidentKind;
+use nebula::nodes::NodeEvent;
 use nebula::plugin::{Host, Plugin};
 use nebula::prelude::*;
 use nebula::testing::{Cluster, TestNode};
-use nebula::{NodeEvent, Service, ServiceHandle};
+use nebula::{Service, ServiceHandle};
 use tokio::time::{Instant, advance, sleep, timeout};
 
 const SECOND: Duration = Duration::from_secs(1);

@@ -31,7 +31,7 @@ async fn shard_replica(cluster: &mut Cluster, name: &str, shard: &str) -> TestNo
 }
 
 #[track_caller]
-fn assert_missing(replies: &nebula::Replies<()>, names: &[&str]) {
+fn assert_missing(replies: &nebula::call::Replies<()>, names: &[&str]) {
     assert_eq!(replies.is_complete(), names.is_empty());
     assert_eq!(replies.missing(), names);
 }

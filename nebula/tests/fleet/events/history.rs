@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use nebula::nodes::Selector;
+use nebula::Selector;
 use nebula::pubsub::MissedReason;
 use nebula::testing::TestNode;
 use tokio::time::Instant;

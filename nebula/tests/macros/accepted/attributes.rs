@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use nebula::__private::Service as _;
-use nebula::Stragglers;
+use nebula::call::Stragglers;
 use nebula::prelude::*;
 
 #[service(

@@ -12,8 +12,9 @@ mod streams;
 mod syntax;
 mod trait_objects;
 
+use nebula::Node;
+use nebula::server::Serve;
 use nebula::testing::TestRealm;
-use nebula::{Node, Serve};
 
 /// A server node and a client node.
 struct Pair {

@@ -5,7 +5,8 @@ use std::task::{Context, Poll};
 
 use futures_util::StreamExt as _;
 use futures_util::stream::{self, BoxStream};
-use nebula::{Stream, api, service};
+use nebula::stream::Stream;
+use nebula::{api, service};
 use serde::{Deserialize, Serialize};
 
 use super::pair;

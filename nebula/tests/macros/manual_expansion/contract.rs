@@ -81,7 +81,7 @@ impl ::nebula::__private::Method for __users::Find {
     const INFO: &'static ::nebula::__private::MethodInfo =
         &::nebula::__private::MethodInfo::new("Users", "find", "(u64)->Option<User>").idempotent();
 }
-impl ::nebula::Idempotent for __users::Find {}
+impl ::nebula::call::Idempotent for __users::Find {}
 
 impl ::nebula::__private::Method for __users::Put {
     type Api = UsersClient;

@@ -5,7 +5,8 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use futures_util::poll;
-use nebula::call::{CallError, Executed, Outcome, Phase};
+use nebula::CallError;
+use nebula::call::{Executed, Outcome, Phase};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::Instant;
 

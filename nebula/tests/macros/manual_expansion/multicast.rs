@@ -6,10 +6,10 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use futures_util::StreamExt;
-use nebula::call::{
-    CallError, Executed, FirstError, QuorumError, Replies, Reply, Votes, at_least, majority,
-};
-use nebula::nodes::{Topology, tag};
+use nebula::CallError;
+use nebula::Topology;
+use nebula::call::{Executed, FirstError, QuorumError, Replies, Reply, Votes, at_least, majority};
+use nebula::nodes::tag;
 
 use crate::macros::manual_expansion::alone;
 use crate::macros::manual_expansion::contract::{PutError, User, UsersClient};

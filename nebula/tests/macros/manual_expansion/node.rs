@@ -5,8 +5,9 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use futures_util::poll;
+use nebula::CallError;
 use nebula::Node;
-use nebula::call::{CallError, Executed};
+use nebula::call::Executed;
 use nebula::nodes::{node, tag};
 use tokio::sync::mpsc;
 

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use nebula::plugin::{Around, Ended, Finished, Hooks, Plugin, Refusal};
 use nebula::prelude::*;
-use nebula::{ExtendError, Node, ReplyHeaderError, Service};
+use nebula::server::{ExtendError, ReplyHeaderError};
+use nebula::{Node, Service};
 use serde_json::json;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;

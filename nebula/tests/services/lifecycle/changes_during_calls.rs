@@ -5,9 +5,10 @@ use std::borrow::Cow;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use nebula::Service;
+use nebula::call::Executed;
 use nebula::plugin::{Around, Hooks, Inbound, Plugin, Refusal};
 use nebula::prelude::*;
-use nebula::{Executed, Service};
 use serde_json::json;
 use tokio::sync::Semaphore;
 

@@ -223,7 +223,7 @@ async fn start_and_runtime_configuration_of_an_unknown_plugin_is_rejected() {
 /// can watch the service's configuration.
 #[tokio::test(start_paused = true)]
 async fn service_built_by_a_factory_sees_its_merged_and_updated_configuration() {
-    struct Sized(nebula::config::Watched<Store>, Arc<nebula::Extensions>);
+    struct Sized(nebula::config::Watched<Store>, Arc<nebula::server::Extensions>);
     impl Sums for Sized {
         async fn add(&self, _: f64, _: f64) -> f64 {
             self.1.get_or_insert_with(|| 0_u8);
@@ -238,8 +238,8 @@ async fn service_built_by_a_factory_sees_its_merged_and_updated_configuration() 
         async fn fail(&self) -> u32 {
             0
         }
-        async fn whoami(&self) -> nebula::NodeId {
-            nebula::NodeId::from_bytes([0; 32])
+        async fn whoami(&self) -> nebula::nodes::NodeId {
+            nebula::nodes::NodeId::from_bytes([0; 32])
         }
     }
     let folder = tempfile::tempdir().unwrap();

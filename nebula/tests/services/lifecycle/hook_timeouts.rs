@@ -6,7 +6,8 @@ use std::future::pending;
 use std::time::Duration;
 
 use nebula::plugin::{Hooks, Host, Plugin};
-use nebula::{Children, Restart, Service, ServiceError, ServiceStatus};
+use nebula::server::ServiceStatus;
+use nebula::{Children, Restart, Service, ServiceError};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::services::fixture::{Notes, Plain, Site};

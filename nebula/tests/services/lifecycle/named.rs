@@ -8,7 +8,8 @@ use std::time::Duration;
 use nebula::intercept::{Interceptor, Outgoing};
 use nebula::plugin::{Hooks, Inbound, Plugin, Refusal};
 use nebula::prelude::*;
-use nebula::{BadServiceName, NodeBuilder, Service, ServiceError};
+use nebula::server::BadServiceName;
+use nebula::{NodeBuilder, Service, ServiceError};
 use serde_json::json;
 use tokio::sync::Semaphore;
 

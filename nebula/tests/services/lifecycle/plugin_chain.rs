@@ -4,9 +4,10 @@ use std::assert_matches;
 use std::borrow::Cow;
 use std::time::Duration;
 
+use nebula::Service;
+use nebula::call::Executed;
 use nebula::plugin::{Around, Ended, Finished, Hooks, Inbound, Order, Plugin, Refusal};
 use nebula::prelude::*;
-use nebula::{Executed, Service};
 
 use crate::services::fixture::{Notes, Plain, Site, SumsClient, until};
 
@@ -79,7 +80,8 @@ async fn both(service: impl Fn(Notes) -> Service) -> [(SumsClient, Notes); 2] {
 #[tokio::test(start_paused = true)]
 async fn before_and_around_hooks_run_top_down_and_after_hooks_bottom_up() {
     for (client, notes) in both(|notes| {
-        let service = Service::new(Plain(notes.clone(), nebula::NodeId::from_bytes([0; 32])));
+        let service =
+            Service::new(Plain(notes.clone(), nebula::nodes::NodeId::from_bytes([0; 32])));
         service.plugin(Watcher("a", notes.clone())).plugin(Watcher("b", notes))
     })
     .await
@@ -168,7 +170,7 @@ async fn plugin_can_reply_in_place_of_the_method() {
             seen.note("below");
             Ok(())
         });
-        let service = Service::new(Plain(notes, nebula::NodeId::from_bytes([0; 32])));
+        let service = Service::new(Plain(notes, nebula::nodes::NodeId::from_bytes([0; 32])));
         service.plugin(ready).plugin(below)
     })
     .await
@@ -212,7 +214,7 @@ async fn plugin_rejection_reports_whether_the_method_ran() {
                 }
             }
         }
-        Service::new(Plain(notes, nebula::NodeId::from_bytes([0; 32]))).plugin(Strict)
+        Service::new(Plain(notes, nebula::nodes::NodeId::from_bytes([0; 32]))).plugin(Strict)
     })
     .await
     {

@@ -1,7 +1,9 @@
 //! The lifetimes of values in a service and in the registry of its node.
 
 use nebula::registry::Registered;
-use nebula::{Extensions, Node, Registry, Service};
+use nebula::registry::Registry;
+use nebula::server::Extensions;
+use nebula::{Node, Service};
 
 use crate::services::fixture::{Notes, Plain, Site, Sums, SumsClient};
 
@@ -39,8 +41,8 @@ impl Sums for Counted {
         panic!("on purpose")
     }
 
-    async fn whoami(&self) -> nebula::NodeId {
-        nebula::NodeId::from_bytes([0; 32])
+    async fn whoami(&self) -> nebula::nodes::NodeId {
+        nebula::nodes::NodeId::from_bytes([0; 32])
     }
 }
 

@@ -6,9 +6,10 @@ use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::Duration;
 
 use macula::Limits;
+use nebula::Service;
+use nebula::call::Executed;
 use nebula::plugin::{Around, Hooks, Inbound, Plugin, Refusal};
 use nebula::prelude::*;
-use nebula::{Executed, Service};
 use tokio::time::{Instant, sleep};
 
 use crate::services::fixture::{Notes, Site, until};

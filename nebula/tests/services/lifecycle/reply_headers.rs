@@ -5,9 +5,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
 use std::time::Duration;
 
+use nebula::call::HeaderError;
 use nebula::plugin::{Around, Finished, Hooks, Inbound, Plugin, Refusal};
 use nebula::prelude::*;
-use nebula::{Context, HeaderError, Headers, ReplyHeaderError, Service};
+use nebula::server::ReplyHeaderError;
+use nebula::{Context, Headers, Service};
 use tokio::sync::oneshot;
 
 use crate::services::fixture::{Notes, Site, until};

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::SeqCst};
 use std::time::Duration;
 
+use nebula::call::Executed;
 use nebula::plugin::{Hooks, Host, Order, Plugin};
 use nebula::prelude::*;
-use nebula::{
-    Children, DesiredState, Executed, Restart, Service, ServiceHandle, ServiceState, ServiceStatus,
-};
+use nebula::server::{DesiredState, ServiceState, ServiceStatus};
+use nebula::{Children, Restart, Service, ServiceHandle};
 use tokio::time::sleep;
 
 use crate::services::fixture::{Notes, Plain, Site, SumsClient, until};

@@ -3,8 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use nebula::Service;
+use nebula::call::Executed;
 use nebula::prelude::*;
-use nebula::{Executed, Service};
 use tokio::sync::Semaphore;
 use tokio::time::sleep;
 

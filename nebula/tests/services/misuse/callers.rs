@@ -3,8 +3,9 @@
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::SeqCst};
 use std::time::Duration;
 
+use nebula::call::Executed;
 use nebula::prelude::*;
-use nebula::{CallError, Context, Executed};
+use nebula::{CallError, Context};
 use tokio::time::sleep;
 
 use crate::services::misuse::faulty_plugins::SharedRecords;

@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use nebula::config::Schema;
 use nebula::plugin::{Hooks, Host, Inbound, Order, Plugin, Refusal, Updated};
-use nebula::{Children, DesiredState, Restart, Service, ServiceError, ServiceState, ServiceStatus};
+use nebula::server::{DesiredState, ServiceState, ServiceStatus};
+use nebula::{Children, Restart, Service, ServiceError};
 use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 

@@ -1,6 +1,6 @@
 //! A simple model of the state that a service should have after each operation.
 
-use nebula::{DesiredState, ServiceState};
+use nebula::server::{DesiredState, ServiceState};
 
 use crate::services::misuse::faulty_plugins::{Behavior, name};
 

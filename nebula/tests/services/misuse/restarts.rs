@@ -4,12 +4,12 @@ use std::assert_matches;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::SeqCst};
 use std::time::Duration;
 
+use nebula::call::Executed;
 use nebula::config::Schema;
+use nebula::nodes::NodeId;
 use nebula::plugin::{Hooks, Host, Inbound, Plugin, Refusal, Updated};
-use nebula::{
-    CallError, Children, Executed, NodeId, Restart, Service, ServiceError, ServiceHandle,
-    ServiceState,
-};
+use nebula::server::ServiceState;
+use nebula::{CallError, Children, Restart, Service, ServiceError, ServiceHandle};
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinHandle;
 use tokio::time::sleep;

@@ -7,9 +7,11 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::SeqCst};
 use std::task::{Context, Waker};
 use std::time::Duration;
 
+use nebula::call::Executed;
 use nebula::config::{ConfigError, Invalid, Schema};
 use nebula::prelude::*;
-use nebula::{Executed, LifecycleError, Service, ServiceError, ServiceHandle, ServiceState};
+use nebula::server::{LifecycleError, ServiceState};
+use nebula::{Service, ServiceError, ServiceHandle};
 use proptest::prelude::*;
 use proptest::test_runner::{Config, TestCaseError, TestRunner};
 use serde::{Deserialize, Serialize};
@@ -336,7 +338,7 @@ impl Case<'_> {
     async fn check(&mut self) -> Result<(), TestCaseError> {
         let failed = self.models.iter().any(|model| model.failed);
         for mut model in self.models.clone() {
-            if model.failed && model.admin == nebula::DesiredState::Active {
+            if model.failed && model.admin == nebula::server::DesiredState::Active {
                 // The service is eventually retried.
                 let before = self.models.iter().position(|other| *other == model);
                 if model.attempt()
@@ -347,7 +349,8 @@ impl Case<'_> {
                 self.models.push(model);
             }
         }
-        let is_active = self.models.iter().any(|model| model.admin == nebula::DesiredState::Active);
+        let is_active =
+            self.models.iter().any(|model| model.admin == nebula::server::DesiredState::Active);
         let wait = match (is_active, failed || self.service.running() != ServiceState::Running) {
             (true, true) => RETRY_WAIT,
             (true, false) if self.models.iter().any(Model::is_asked) => READINESS_WAIT,

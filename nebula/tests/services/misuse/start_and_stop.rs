@@ -9,10 +9,9 @@ use std::task::{Context, Waker};
 use std::time::Duration;
 
 use nebula::plugin::{Hooks, Host, Plugin};
+use nebula::server::{LifecycleError, ServiceState};
 use nebula::testing::Cluster;
-use nebula::{
-    Children, LifecycleError, Restart, Service, ServiceError, ServiceHandle, ServiceState,
-};
+use nebula::{Children, Restart, Service, ServiceError, ServiceHandle};
 use tokio::time::{sleep, timeout};
 
 use crate::services::fixture::{Plain, Site, SumsClient, until};

@@ -2,9 +2,10 @@
 
 use std::assert_matches;
 
+use nebula::Status;
+use nebula::call::Executed;
 use nebula::plugins::{Authorize, Rule, Who};
 use nebula::prelude::*;
-use nebula::{Executed, Status};
 
 use crate::services::fixture::SumsClient;
 use crate::services::plugins::local_and_remote::{Fixture, refused};

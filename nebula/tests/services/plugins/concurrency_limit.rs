@@ -3,10 +3,11 @@
 use std::assert_matches;
 use std::time::Duration;
 
+use nebula::call::Executed;
+use nebula::plugin;
 use nebula::plugin::{Around, Plugin, Refusal};
 use nebula::plugins::ConcurrencyLimit;
 use nebula::prelude::*;
-use nebula::{Executed, plugin};
 
 use crate::services::fixture::SumsClient;
 use crate::services::plugins::local_and_remote::{Fixture, refused, retry_after};

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use nebula::nodes::NodeId;
 use nebula::prelude::*;
-use nebula::{NodeId, Service, ServiceHandle};
+use nebula::{Service, ServiceHandle};
 
 use crate::services::fixture::{Notes, Plain, Site, SumsClient, until};
 

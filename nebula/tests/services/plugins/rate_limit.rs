@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use nebula::Executed;
+use nebula::call::Executed;
 use nebula::plugins::{RateLimit, RateLimitConfig};
 
 use crate::services::plugins::local_and_remote::{Fixture, refused, retry_after};

@@ -3,7 +3,7 @@
 use std::assert_matches;
 use std::time::Duration;
 
-use nebula::Executed;
+use nebula::call::Executed;
 use nebula::plugins::Timeout;
 use nebula::prelude::*;
 use tokio::time::Instant;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use nebula::Executed;
+use nebula::call::Executed;
 use nebula::plugin::Refusal;
 use nebula::plugins::{Cache, TowerCall, TowerNext, TowerPlugin, TowerReply};
 use nebula::prelude::*;

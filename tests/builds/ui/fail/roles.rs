@@ -1,5 +1,5 @@
 // This crate has no features at all.
-const ROLES: nebula::Roles = nebula::roles![db, web];
+const ROLES: nebula::nodes::Roles = nebula::roles![db, web];
 
 nebula::on_nodes!(&db !@web-1 { struct Store; });
 

@@ -1,4 +1,4 @@
-use nebula::IntoStatus;
+use nebula::status::IntoStatus;
 
 /// No `Display`.
 #[derive(IntoStatus)]

@@ -55,7 +55,7 @@ async fn assert_no_leak(name: &str, calls: usize, site: &Site, call: impl AsyncF
 /// Failed calls are sampled, which takes memory until a node has all of its 2,048 samples.
 async fn fill_samples(site: &Site) {
     let shop = ShopClient::new(&site.client);
-    let trace = nebula::TraceContext::recorded().to_string();
+    let trace = nebula::call::TraceContext::recorded().to_string();
     let late = || {
         shop.write(1, 50 * MS).timeout(10 * MS).header("traceparent", &trace).all().into_future()
     };

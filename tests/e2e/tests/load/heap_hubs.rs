@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
-use nebula::nodes::Selector;
+use nebula::Selector;
 use nebula::prelude::*;
 use nebula::testing::{Cluster, TestNode, ms};
 use test_support::env_number;

@@ -49,7 +49,8 @@ async fn under_kills(
     // Closed-loop traffic opens the link. On a busy machine, the open-loop load can delay the
     // client's tasks by more than the timeout of a link's handshake.
     let warm_up = Traffic::start(site, &node, 24, work, timeout);
-    let is_used = |peer: &nebula::NodeInfo| node.mesh().transport(&peer.id()) == Some(transport);
+    let is_used =
+        |peer: &nebula::nodes::NodeInfo| node.mesh().transport(&peer.id()) == Some(transport);
     until(&format!("calls use {transport}"), async || node.nodes().iter().any(|it| is_used(&it)))
         .await;
     let warm_up = warm_up.stop().await.concat();

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use e2e::{LedgerClient, Outcome, Overdrawn, Site, Traffic, Work, until};
 use macula::MemberEvent;
+use nebula::Topology;
 use nebula::call::{Executed, QuorumError};
-use nebula::nodes::Topology;
 use nebula::prelude::*;
 use tempfile::TempDir;
 use tokio::task::JoinSet;

@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
+use nebula::Service;
+use nebula::call::TraceContext;
 use nebula::diagnostics::WorkKind;
 use nebula::plugins::RateLimit;
 use nebula::prelude::*;
 use nebula::testing::{Cluster, TestNode};
-use nebula::{Service, TraceContext};
 use tokio::time::sleep;
 
 use super::application::SECOND;

@@ -59,7 +59,7 @@ pub(super) fn check_lost_revocations(members: &Members<'_>, cli: &CliTrust) -> O
 mod tests {
     use std::time::SystemTime;
 
-    use nebula::NodeId;
+    use nebula::nodes::NodeId;
     use nebula::trust::TrustStatus;
     use serde_json::json;
 

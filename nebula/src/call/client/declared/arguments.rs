@@ -27,7 +27,7 @@ impl IsContext for Context {
 /// Checks that a parameter declared as `Incoming<T>` is nebula's `Incoming`.
 #[diagnostic::on_unimplemented(
     message = "an `Incoming<T>` parameter is treated as a stream, but `{Self}` is a different type",
-    label = "not `nebula::Incoming`",
+    label = "not `nebula::stream::Incoming`",
     note = "to send it as a value, use a type alias: `type Message = {Self};`"
 )]
 pub trait IsIncoming<T> {

@@ -7,7 +7,7 @@ use crate::cluster::Selector;
 use crate::contract::info::description::ServiceDescription;
 
 impl<V: Wire> RawCall<'_, V> {
-    /// Applies the method's selector from a [description](crate::ClusterHandle::describe), as a
+    /// Applies the method's selector from a [description](crate::nodes::ClusterHandle::describe), as a
     /// generated client would. [`on`](Self::on), [`to`](Self::to) and [`among`](Self::among)
     /// replace that selector.
     ///

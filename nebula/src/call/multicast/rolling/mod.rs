@@ -448,7 +448,7 @@ pub enum RollingError<T, E = Infallible> {
     NoTarget(CandidateReport),
     /// More nodes failed than [`max_failures`](Rolling::max_failures) tolerates, or the
     /// [signal](Rolling::stop_on) came. A node that was never called has [`CallError::Cancelled`],
-    /// with [`Executed::No`](crate::Executed::No).
+    /// with [`Executed::No`](crate::call::Executed::No).
     Stopped(Replies<T, E>),
 }
 

@@ -32,12 +32,13 @@ pub use headers::{BadTraceContext, TraceContext};
 impl TraceContext {
     /// Starts a trace of which each node keeps all work, and not only what is slow or fails. Its id
     /// begins with `7ec07ded`. Read it with `nebula trace ID`, or with
-    /// [`ClusterHandle::samples`](crate::ClusterHandle::samples).
+    /// [`ClusterHandle::samples`](crate::nodes::ClusterHandle::samples).
     ///
     /// A node keeps at most 2,048 samples, so record single requests and not all of them.
     ///
     /// ```
-    /// # use nebula::{TraceContext, prelude::*};
+    /// # use nebula::call::TraceContext;
+    /// # use nebula::prelude::*;
     /// # #[service] trait Users { #[api] async fn count(&self) -> u64; }
     /// # async fn example(users: UsersClient) -> nebula::Result<()> {
     /// let trace = TraceContext::recorded();

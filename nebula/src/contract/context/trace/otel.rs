@@ -116,7 +116,7 @@ pub(crate) fn add_attempt(span: &Span, node: &str) {
 /// use opentelemetry::trace::TraceContextExt as _;
 /// use tracing_opentelemetry::OpenTelemetrySpanExt as _;
 ///
-/// fn continue_trace(span: &tracing::Span, publisher: nebula::TraceContext) -> bool {
+/// fn continue_trace(span: &tracing::Span, publisher: nebula::call::TraceContext) -> bool {
 ///     let parent = opentelemetry::Context::new().with_remote_span_context(publisher.into());
 ///     span.set_parent(parent).is_ok()
 /// }

@@ -114,7 +114,8 @@ type ChildResult = Result<(), String>;
 /// ```
 /// use std::time::Duration;
 /// # use crate::serve::supervisor::children as nebula;
-/// use nebula::{Children, Restart, Strategy};
+/// use nebula::server::Strategy;
+/// use nebula::{Children, Restart};
 ///
 /// let children = Children::new()
 ///     .child("sweeper", Restart::OnFailure, |stop| async move {

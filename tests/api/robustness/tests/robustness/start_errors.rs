@@ -6,8 +6,9 @@ use std::net::{TcpListener, UdpSocket};
 
 use nebula::config::ConfigError;
 use nebula::nodes::ShareError;
+use nebula::nodes::StartError;
 use nebula::testing::TestRealm;
-use nebula::{Error, Service, ServiceError, Share, StartError};
+use nebula::{Error, Service, ServiceError, Share};
 use nebula_federation::{Bridge, BridgeError};
 use nebula_jobs::JobsError;
 use nebula_jobs::testing::MemoryStore;

@@ -17,9 +17,10 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use nebula::call::Path;
+use nebula::nodes::RelayLimits;
 use nebula::prelude::*;
 use nebula::shared::{Key, Set};
-use nebula::{NodeBuilder, RelayLimits, event};
+use nebula::{NodeBuilder, event};
 use nebula_voter::Voter;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};

@@ -139,7 +139,7 @@ async fn extended(caller: Caller, ticket: Ticket) -> Outcome {
 
 async fn pick(caller: Caller, ticket: Ticket) -> Outcome {
     let turn = ticket.request().unwrap_or(0);
-    let choose = move |nodes: nebula::Nodes| nodes.iter().nth(turn % nodes.len().max(1));
+    let choose = move |nodes: nebula::nodes::Nodes| nodes.iter().nth(turn % nodes.len().max(1));
     let reply = client(&caller, ticket).read(ticket).pick_with_failover(choose).await;
     reply.map_or_else(Outcome::from, Outcome::replied)
 }

@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
+use nebula::call::Stragglers;
+use nebula::nodes::Routing;
 use nebula::prelude::*;
 use nebula::testing::ms;
-use nebula::{NodeBuilder, Options, Priority, Routing, Score, Share, Stragglers};
+use nebula::{NodeBuilder, Options, Priority, Score, Share};
 
 use super::DrawnOption;
 use super::Effect::{self, Client, Limits, Node, Promise, Service};

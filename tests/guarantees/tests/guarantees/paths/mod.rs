@@ -9,8 +9,9 @@ pub(crate) mod nested;
 use std::sync::Arc;
 
 use futures_util::FutureExt as _;
+use nebula::Share;
+use nebula::nodes::{RelayLimits, Routing};
 use nebula::prelude::*;
-use nebula::{RelayLimits, Routing, Share};
 
 use crate::Task;
 use crate::history::{Outcome, PROVIDERS};

@@ -4,8 +4,9 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use nebula::nodes::Reach;
 use nebula::prelude::*;
-use nebula::{Limits, NodeBuilder, Reach};
+use nebula::{Limits, NodeBuilder};
 use test_support::{TestCa, write_private};
 
 use super::{REALM, World, topology};

@@ -2,8 +2,9 @@
 
 use nebula::plugin::{Host, Plugin};
 use nebula::plugins::Timeout;
+use nebula::server::{DesiredState, ServiceState};
 use nebula::testing::{TestRealm, ms};
-use nebula::{Children, DesiredState, Node, Service, ServiceHandle, ServiceState};
+use nebula::{Children, Node, Service, ServiceHandle};
 use tokio::net::TcpListener;
 use tokio::time::sleep;
 

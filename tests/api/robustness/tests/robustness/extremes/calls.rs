@@ -4,13 +4,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use futures_util::{StreamExt as _, stream};
+use nebula::Share;
 use nebula::bridging::Delivery;
 use nebula::call::{StoredCall, rolling_upload, scatter_each};
 use nebula::prelude::*;
 use nebula::pubsub::OpaqueEvents;
 use nebula::shared::{Counter, Key, Presence};
+use nebula::stream::Streaming;
 use nebula::testing::ms;
-use nebula::{Share, Streaming};
 use serde_json::json;
 use tokio::time::sleep;
 

@@ -7,8 +7,9 @@ use futures_util::StreamExt as _;
 use macula::Faults;
 use macula::rpc::admission::{Entry, Gate, hold_time};
 use macula::rpc::{CallControl, CallCounts, DeadlineBudget, StartInput};
+use nebula::nodes::RelayLimits;
 use nebula::testing::ms;
-use nebula::{Limits, NodeBuilder, RelayLimits, Service};
+use nebula::{Limits, NodeBuilder, Service};
 use test_support::TestCa;
 use tokio::time::{Instant, sleep};
 
