@@ -17,7 +17,7 @@ pub use crate::call::quorum::threshold::majority;
 pub use crate::cluster::tag;
 pub use crate::contract::context::Context;
 pub use crate::contract::payload::streams::incoming::Incoming;
-pub use crate::contract::status::{IntoStatus, Status};
+pub use crate::contract::status::IntoStatus;
 pub use crate::node::Node;
 pub use crate::stream::Stream;
 
@@ -25,4 +25,4 @@ pub use crate::call::{
     Entry, Executed, FirstError, QuorumError, Replies, Reply, Votes, at_least, available_majority,
 };
 pub use crate::nodes::{Policy, node};
-pub use crate::{Call, Selector, Topology};
+pub use crate::{Call, Selector, Status, Topology};
