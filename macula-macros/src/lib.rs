@@ -355,7 +355,7 @@ pub fn roles(input: TokenStream) -> TokenStream {
     roles::expand(input.into()).into()
 }
 
-/// Derives `nebula::status::IntoStatus` for an error type, and a `From` conversion into `nebula::Status`,
+/// Derives `nebula::IntoStatus` for an error type, and a `From` conversion into `nebula::Status`,
 /// so that `?` works in a function that returns a `Status`.
 ///
 /// ```text

@@ -167,6 +167,7 @@ pub use crate::cluster::{Selector, Topology};
 pub use crate::contract::context::Context;
 pub use crate::contract::error::{Error, Result};
 pub use crate::contract::remote_error::RemoteError;
+pub use crate::contract::status::into::IntoStatus;
 pub use crate::contract::status::value::Status;
 pub use crate::contract::{codec, status};
 pub use crate::node::Node;

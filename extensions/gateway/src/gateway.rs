@@ -367,7 +367,7 @@ impl Gateway {
     }
 
     /// Sets whether clients are kept from seeing a method's error that is a `String`, or whose type
-    /// does not implement [`IntoStatus`](nebula::status::IntoStatus). This covers calls, streams and tools,
+    /// does not implement [`IntoStatus`](nebula::IntoStatus). This covers calls, streams and tools,
     /// but not an error inside a successful result.
     ///
     /// With `true`, the client gets status 500 and a reference id, under which the gateway logs the

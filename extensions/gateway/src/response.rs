@@ -13,8 +13,8 @@ use axum::http::{HeaderName, HeaderValue, StatusCode, Version};
 use axum::response::{IntoResponse, Response};
 use futures_util::stream::BoxStream;
 use futures_util::{StreamExt, stream};
+use nebula::IntoStatus as _;
 use nebula::call::{Executed, Outcome, RawCall};
-use nebula::status::IntoStatus as _;
 use nebula::{CallError, Status};
 use serde::Serialize;
 use serde_json::value::RawValue;
@@ -36,7 +36,7 @@ const NON_FINITE_NUMBER_MESSAGE: &str = "JSON has no form for NaN and infinite n
 pub(crate) enum CallFailure {
     /// The method returned an application error.
     Application(Box<RawValue>),
-    /// The call failed. The status is for logs, and its [public](nebula::status::IntoStatus::public) part
+    /// The call failed. The status is for logs, and its [public](nebula::IntoStatus::public) part
     /// for the client.
     Failed(Status, Executed),
 }

@@ -10,14 +10,13 @@
 //!
 //! It re-exports no derive macro of another crate: programs depend on `serde` themselves.
 
-pub use macula_macros::{IntoStatus, api, sel, service};
+pub use macula_macros::{api, sel, service};
 
 pub use crate::call::error::CallError;
 pub use crate::call::quorum::threshold::majority;
 pub use crate::cluster::tag;
 pub use crate::contract::context::Context;
 pub use crate::contract::payload::streams::incoming::Incoming;
-pub use crate::contract::status::IntoStatus;
 pub use crate::node::Node;
 pub use crate::stream::Stream;
 
@@ -25,4 +24,4 @@ pub use crate::call::{
     Entry, Executed, FirstError, QuorumError, Replies, Reply, Votes, at_least, available_majority,
 };
 pub use crate::nodes::{Policy, node};
-pub use crate::{Call, Selector, Status, Topology};
+pub use crate::{Call, IntoStatus, Selector, Status, Topology};

@@ -13,7 +13,7 @@ pub trait Users {
     async fn put(&self, id: u64) -> ::core::result::Result<(), ::std::string::String>;
 }
 
-#[derive(::nebula::status::IntoStatus)]
+#[derive(::nebula::IntoStatus)]
 enum Failed {
     #[status(code = 404, message = "Not found", public)]
     NotFound(#[status(data = "id")] u64),
@@ -34,7 +34,7 @@ fn main() {
     let _ = cluster::sel!(&db !@db-2 | @web);
     let _ = cluster::tags::DB & !cluster::nodes::DB_2;
     let _ = here();
-    let _ = ::nebula::status::IntoStatus::public(&Failed::NotFound(1));
+    let _ = ::nebula::IntoStatus::public(&Failed::NotFound(1));
     let _: fn(::nebula::CallError) -> Failed = Failed::Call;
     let _ = ::nebula::sel!(&db !@backup);
 }

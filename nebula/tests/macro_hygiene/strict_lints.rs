@@ -27,7 +27,7 @@ impl From<nebula::CallError> for Failure {
 }
 
 /// An error with several variants.
-#[derive(Debug, thiserror::Error, nebula::status::IntoStatus)]
+#[derive(Debug, thiserror::Error, nebula::IntoStatus)]
 pub enum Several<T> {
     /// An application error.
     #[error("{0}")]
@@ -48,11 +48,11 @@ pub enum Several<T> {
 }
 
 /// An uninhabited error.
-#[derive(Debug, Clone, Copy, nebula::status::IntoStatus)]
+#[derive(Debug, Clone, Copy, nebula::IntoStatus)]
 pub enum Never {}
 
 /// A unit struct error.
-#[derive(Debug, Clone, Copy, nebula::status::IntoStatus)]
+#[derive(Debug, Clone, Copy, nebula::IntoStatus)]
 #[status(code = 404, message = "Not found", public)]
 pub struct Missing;
 

@@ -219,7 +219,7 @@ pub(crate) fn policy_denial(message: &str) -> Status {
 impl<E> CallError<E> {
     /// Whether a node's [access policy](crate::guide::policy) has denied the call, and not a plugin
     /// or an actor's loader. [`denial`](Self::denial) names the rule, but the call's
-    /// [status](crate::status::IntoStatus) does not.
+    /// [status](crate::IntoStatus) does not.
     ///
     /// ```
     /// # fn example(error: nebula::CallError) {

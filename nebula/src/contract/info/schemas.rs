@@ -17,7 +17,7 @@ pub struct MethodSchemas {
     pub returns: Value,
     /// The error type of the method, including that of stream items, if there is one.
     pub error: Option<Value>,
-    /// Set if a gateway replaces the error with its [status](crate::status::IntoStatus): the HTTP status
+    /// Set if a gateway replaces the error with its [status](crate::IntoStatus): the HTTP status
     /// codes and error codes seen in samples of the error. Others are possible.
     pub statuses: Option<BTreeSet<(u16, String)>>,
     /// The parts whose schema could not be inferred, each with the reason. Their schemas accept

@@ -12,14 +12,14 @@ use super::withheld;
 /// An error that can be converted into a [`Status`]. Logs and other services of the cluster see the
 /// whole status; everyone else sees its public part.
 ///
-/// Derive it ([`derive@crate::status::IntoStatus`]), or implement [`status`](Self::status). A status is
+/// Derive it ([`derive@crate::IntoStatus`]), or implement [`status`](Self::status). A status is
 /// public unless it is marked as [`internal`](Status::internal) or is an
 /// [`internal_error`](Status::internal_error). [`CallError`](crate::CallError) and the other call
 /// errors implement this trait if the application error does.
 ///
 /// ```
 /// use nebula::Status;
-/// use nebula::status::IntoStatus;
+/// use nebula::IntoStatus;
 ///
 /// #[derive(Debug, thiserror::Error, IntoStatus)]
 /// enum FindError {

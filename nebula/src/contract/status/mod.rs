@@ -26,6 +26,6 @@ pub(crate) mod value;
 pub(crate) mod withheld;
 
 pub use bytes::{MAX_BYTES, MalformedStatus};
-pub use into::IntoStatus;
+pub(crate) use into::IntoStatus;
 pub use value::Reference;
 pub(crate) use value::Status;

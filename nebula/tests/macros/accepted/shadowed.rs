@@ -87,7 +87,7 @@ impl Shadowed for Store {
     }
 }
 
-#[derive(::nebula::status::IntoStatus)]
+#[derive(::nebula::IntoStatus)]
 enum ShadowedError {
     #[status(code = 404, message = "Not here", public)]
     Coded(#[status(data = "id")] u8),
@@ -99,9 +99,9 @@ enum ShadowedError {
 
 #[test]
 fn status_derive_works_with_shadowed_names() {
-    let status = ::nebula::status::IntoStatus::status(&ShadowedError::Coded(3));
+    let status = ::nebula::IntoStatus::status(&ShadowedError::Coded(3));
     assert_eq!((status.code(), status.get("id")), ("coded", Some("3")));
-    assert!(!::nebula::status::IntoStatus::status(&ShadowedError::Internal).is_public());
+    assert!(!::nebula::IntoStatus::status(&ShadowedError::Internal).is_public());
 }
 
 #[::tokio::test]

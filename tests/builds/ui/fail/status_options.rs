@@ -1,4 +1,4 @@
-use nebula::status::IntoStatus;
+use nebula::IntoStatus;
 
 #[derive(IntoStatus)]
 #[status(code = 404)]

@@ -194,7 +194,7 @@ impl<'a, V: Wire> RawCall<'a, V> {
 
     /// Redacts the method's own errors, for gateways whose clients are outside the cluster.
     ///
-    /// An error that has a [status](Status) is replaced by the [public](crate::status::IntoStatus::public)
+    /// An error that has a [status](Status) is replaced by the [public](crate::IntoStatus::public)
     /// part of that status, which [`status_of`](Self::status_of) returns. Other errors are
     /// unchanged.
     pub fn public_errors(mut self) -> Self {
