@@ -5,24 +5,17 @@
 mod fixture;
 mod scripted_service;
 
-mod concurrency_limits;
 mod contract_mismatch;
 mod deadline_extension;
-mod failure_storm;
+mod fanout;
 mod handlers;
 mod joining;
-mod late_results;
-mod load_shedding;
-mod multicast;
+mod load;
 mod names;
 mod nested;
-mod overload;
 mod payload;
-mod reply_batches;
 mod selectors;
 mod several_nodes;
-mod stragglers;
 mod targets;
 mod termination;
-mod tight_loops;
 mod unresponsive_node;
