@@ -4,19 +4,17 @@ use std::collections::BTreeSet;
 
 use crate::page::{files, read};
 
-pub(crate) const CRATES: [&str; 12] = [
-    "nebula/codec",
-    "nebula/config",
-    "nebula/schema",
-    "nebula/supervisor",
-    "nebula/util",
+pub(crate) const CRATES: [&str; 10] = [
     "macula",
-    "nebula-rpc",
-    "nebula-cli",
-    "nebula-federation",
-    "nebula-gateway",
-    "nebula-jobs",
-    "nebula-voter",
+    "nebula",
+    "nebula/codec",
+    "nebula/schema",
+    "nebula/util",
+    "extensions/cli",
+    "extensions/federation",
+    "extensions/gateway",
+    "extensions/jobs",
+    "extensions/voter",
 ];
 const LEVELS: [&str; 5] = ["trace", "debug", "info", "warn", "error"];
 

@@ -23,7 +23,7 @@ fn macros_say_what_is_wrong_when_they_refuse() {
     if env::var_os(RUNS_CASES).is_some() {
         place_topologies().unwrap();
         let cases = trybuild::TestCases::new();
-        cases.compile_fail("fail/*.rs");
+        cases.compile_fail("fail/*/*.rs");
         return;
     }
     let [program, args @ ..] = test_support::rerun_args();

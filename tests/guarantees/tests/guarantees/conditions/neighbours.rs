@@ -9,7 +9,7 @@ use tokio::time::sleep;
 
 use crate::history::{FaultKind, Targets};
 use crate::load::UserMode;
-use crate::operations::events::{Notice, Update};
+use crate::operations::pubsub::events::{Notice, Update};
 use crate::operations::service::{LeafWorkClient, WorkClient, with_client};
 use crate::paths::hubs;
 use crate::workload::Ticket;

@@ -4,22 +4,17 @@ pub(crate) mod annotated;
 mod backlogs;
 mod calls;
 mod dht;
-pub(crate) mod events;
-mod hot_actor;
 mod invalidation;
 mod jobs;
-pub(crate) mod keyed;
-mod leaders;
-pub(crate) mod locks;
 mod multicast;
 mod private;
-mod queue_groups;
 mod reliant;
-mod retained;
 pub(crate) mod service;
 mod shared_state;
 mod streams;
-mod wallets;
+pub(crate) mod pubsub;
+pub(crate) mod actors;
+pub(crate) mod exclusion;
 
 use std::time::Duration;
 
@@ -53,15 +48,15 @@ pub(crate) const OPERATIONS: &[Operation] = &[
     multicast::AMONG,
     multicast::AMONG_ALL,
     multicast::AMONG_QUORUM,
-    keyed::KEYED,
-    keyed::PIPELINED,
-    locks::LOCK,
+    actors::keyed::KEYED,
+    actors::keyed::PIPELINED,
+    exclusion::locks::LOCK,
     jobs::JOB,
-    events::EVENT,
-    events::FEED,
-    queue_groups::GROUP,
-    queue_groups::ACKED_GROUP,
-    queue_groups::NESTED_GROUP,
+    pubsub::events::EVENT,
+    pubsub::events::FEED,
+    pubsub::queue_groups::GROUP,
+    pubsub::queue_groups::ACKED_GROUP,
+    pubsub::queue_groups::NESTED_GROUP,
     dht::AMONG_DHT,
     dht::RECORD_DHT,
     shared_state::SHARED,
@@ -75,31 +70,31 @@ pub(crate) const SCRIPTED_OPERATIONS: &[Operation] = &[
     calls::LEAF_LOOKUP,
     streams::LONG_UPLOAD,
     streams::STALLED_UPLOAD,
-    wallets::ORDERED_CASTS,
-    wallets::BULK_CASTS,
+    actors::wallets::ORDERED_CASTS,
+    actors::wallets::BULK_CASTS,
     backlogs::SLOW_CASTS,
     backlogs::MANY_SLOW_CASTS,
     backlogs::SERIAL_CASTS,
-    queue_groups::LONE_GROUP,
-    locks::REPLICATED_LOCK,
-    wallets::TRANSFER,
-    wallets::EXCLUSIVE_TRANSFER,
+    pubsub::queue_groups::LONE_GROUP,
+    exclusion::locks::REPLICATED_LOCK,
+    actors::wallets::TRANSFER,
+    actors::wallets::EXCLUSIVE_TRANSFER,
     shared_state::BUSY_SHARED,
     shared_state::LARGE_SHARED,
     shared_state::PERSISTED,
     calls::BUSY_CASTS,
     calls::BUSY_IDEMPOTENT,
     annotated::ANNOTATED,
-    queue_groups::IDEMPOTENT_GROUP,
-    queue_groups::BULKY_GROUP,
-    queue_groups::COARSE_GROUP,
-    events::LAGGING_EVENT,
-    events::NARROW_FEED,
-    retained::RETAINED,
-    retained::SHARED_RETAINED,
-    hot_actor::HOT_EXCLUSIVE,
-    leaders::SINGLETON,
-    leaders::PERIODIC,
+    pubsub::queue_groups::IDEMPOTENT_GROUP,
+    pubsub::queue_groups::BULKY_GROUP,
+    pubsub::queue_groups::COARSE_GROUP,
+    pubsub::events::LAGGING_EVENT,
+    pubsub::events::NARROW_FEED,
+    pubsub::retained::RETAINED,
+    pubsub::retained::SHARED_RETAINED,
+    actors::hot_actor::HOT_EXCLUSIVE,
+    exclusion::leaders::SINGLETON,
+    exclusion::leaders::PERIODIC,
     reliant::RELIANT_PERIODIC,
     reliant::RELIANT_SINGLETON,
     reliant::RELIANT_GROUP,

@@ -13,7 +13,7 @@ use tokio::time::{Instant, advance, sleep, timeout};
 
 use crate::conditions::intermediaries::REROUTE_TIME;
 use crate::history::{FaultKind, PROVIDERS, ProviderId};
-use crate::operations::locks::raft_leader;
+use crate::operations::exclusion::locks::raft_leader;
 use crate::paths::bridged::Shop;
 use crate::scenario::LATENCY;
 use crate::workload::Block;

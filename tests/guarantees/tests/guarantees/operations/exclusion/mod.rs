@@ -1,0 +1,4 @@
+//! Operations that rely on a lock.
+
+pub(crate) mod leaders;
+pub(crate) mod locks;

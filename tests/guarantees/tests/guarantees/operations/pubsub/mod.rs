@@ -1,0 +1,5 @@
+//! Operations on events.
+
+pub(crate) mod events;
+pub(crate) mod queue_groups;
+pub(crate) mod retained;
