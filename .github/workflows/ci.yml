@@ -45,5 +45,6 @@ jobs:
       - run: git config --global core.symlinks true && git config --global core.autocrlf false
       - uses: actions/checkout@v4
       - uses: Swatinem/rust-cache@v2
-      - run: cargo test-all --locked --no-fail-fast
+      - run: .ci/run test-all --locked --no-fail-fast
+        shell: bash
       - run: cargo test --workspace --locked --no-fail-fast --doc

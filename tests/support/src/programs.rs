@@ -28,7 +28,7 @@ pub fn workspace_program(program: &str) -> PathBuf {
     let test = env::current_exe().unwrap();
     let build = test.ancestors().nth(4).expect("the test must run from the target folder");
     let path = build.with_file_name(format!("{program}{}", env::consts::EXE_SUFFIX));
-    assert!(path.is_file(), "this test needs `{program}`: `cargo test-all --no-run` builds it");
+    assert!(path.is_file(), "this test needs `{program}`: `.ci/run test-all --no-run` builds it");
     path
 }
 

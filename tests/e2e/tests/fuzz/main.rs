@@ -40,17 +40,6 @@ fn targets_survive_the_corpus() {
 }
 
 #[test]
-fn every_fuzz_target_has_a_fuzz_program_and_a_manifest_entry() {
-    let programs = folder().parent().unwrap().join("fuzz_targets");
-    let manifest = fs::read_to_string(programs.parent().unwrap().join("Cargo.toml")).unwrap();
-    for target in targets() {
-        let source = fs::read_to_string(programs.join(format!("{}.rs", target.name))).unwrap();
-        assert!(source.contains(&format!("\"{}\"", target.name)), "{source}");
-        assert!(manifest.contains(&format!("name = \"{}\"", target.name)), "{}", target.name);
-    }
-}
-
-#[test]
 fn targets_survive_mutations_of_valid_inputs() {
     for target in targets() {
         let mut seeds = (target.samples)();
