@@ -17,8 +17,15 @@ use quote::{format_ident, quote};
 
 const INDEX: &str = "docs/README.md";
 /// The folders with user-facing pages. The modules are flat, so file names must be unique.
-const FOLDERS: [&str; 7] =
-    ["docs", "docs/tutorial", "docs/guide", "docs/features", "docs/operations", "docs/reference", "docs/migrating"];
+const FOLDERS: [&str; 7] = [
+    "docs",
+    "docs/tutorial",
+    "docs/guide",
+    "docs/features",
+    "docs/operations",
+    "docs/reference",
+    "docs/migrating",
+];
 
 /// The module `guide`, with a module for each page.
 pub(crate) fn expand() -> TokenStream {

@@ -19,6 +19,7 @@
 //! [`Relay`] between them can partition their network.
 
 pub mod event_log;
+mod harness;
 pub mod lock_log;
 pub mod lock_rules;
 pub mod orders;
@@ -26,28 +27,27 @@ pub mod presence_log;
 pub mod rolling;
 pub mod soak;
 mod workload;
-mod harness;
 
-pub use crate::workload::book::Book;
 pub use crate::harness::clock::monotonic_us;
-pub use crate::workload::contract::{Ledger, LedgerClient, Overdrawn, Who};
 pub use crate::harness::draw::Draw;
 pub use crate::harness::figures::{Figures, row};
 pub use crate::harness::five::{Five, topology};
 pub use crate::harness::heap::{heap_file, heap_kib};
 pub use crate::harness::home::home;
 pub use crate::harness::lifeline::Lifeline;
-pub use crate::workload::load::Load;
 pub use crate::harness::members::{Members, Seen};
-pub use crate::workload::ops::{Desk, Ops, OpsClient};
-pub use crate::workload::oracle::{Outcome, executions, judge};
-pub use orders::Orders;
 pub use crate::harness::patience::{PATIENCE, until};
 pub use crate::harness::process::{Frozen, Process};
-pub use crate::workload::registers::{Registers, write_to_register};
 pub use crate::harness::relay::Relay;
-pub use crate::workload::rollout::Rollout;
 pub use crate::harness::site::Site;
 pub use crate::harness::stalls::Stalls;
+pub use crate::workload::book::Book;
+pub use crate::workload::contract::{Ledger, LedgerClient, Overdrawn, Who};
+pub use crate::workload::load::Load;
+pub use crate::workload::ops::{Desk, Ops, OpsClient};
+pub use crate::workload::oracle::{Outcome, executions, judge};
+pub use crate::workload::registers::{Registers, write_to_register};
+pub use crate::workload::rollout::Rollout;
 pub use crate::workload::store::{Gate, Mark, Replica, ReplicaClient, Store};
 pub use crate::workload::traffic::{Traffic, Work};
+pub use orders::Orders;

@@ -5,10 +5,10 @@ use std::path::PathBuf;
 use nebula::Node;
 use nebula::Topology;
 
+use crate::harness::home;
 use crate::harness::patience::until;
 use crate::workload::store::{Mark, Store, serving};
 use crate::{Gate, Process, Relay, ReplicaClient, Site};
-use crate::harness::home;
 
 /// Five servers that serve replicas, and a client in this process, under one topology.
 ///

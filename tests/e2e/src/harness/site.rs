@@ -10,9 +10,9 @@ use nebula::{Node, NodeBuilder};
 use tokio::process::Command;
 
 use crate::harness::home::home;
+use crate::harness::patience::until;
 use crate::workload::oracle;
 use crate::workload::oracle::Outcome;
-use crate::harness::patience::until;
 use crate::{LedgerClient, Process, heap_file};
 
 /// The directory, realm and cluster secret of one cluster, which no other cluster shares.

@@ -1,20 +1,20 @@
 //! The first dimension: what a user does.
 
+pub(crate) mod actors;
 pub(crate) mod annotated;
 mod backlogs;
 mod calls;
 mod dht;
+pub(crate) mod exclusion;
 mod invalidation;
 mod jobs;
 mod multicast;
 mod private;
+pub(crate) mod pubsub;
 mod reliant;
 pub(crate) mod service;
 mod shared_state;
 mod streams;
-pub(crate) mod pubsub;
-pub(crate) mod actors;
-pub(crate) mod exclusion;
 
 use std::time::Duration;
 

@@ -13,11 +13,11 @@ use nebula::testing::ms;
 use nebula::{Service, event};
 use serde::{Deserialize, Serialize};
 
+use super::Operation;
+use super::exclusion::leaders;
 use super::exclusion::leaders::{PERIOD, PERIODIC, SINGLETON};
 use super::pubsub::queue_groups::{GROUP, outcome};
 use super::shared_state::run_wall_clock;
-use super::Operation;
-use super::exclusion::leaders;
 use crate::history::{Contract, Outcome, PROVIDERS, Receipt, WORK_TIME};
 use crate::workload::{Caller, Provider, RunningHandler, Ticket};
 

@@ -13,8 +13,8 @@ use tower_service::Service as _;
 
 use super::Path;
 use crate::history::{Outcome, Process};
-use crate::operations::pubsub::events::{Inbox, USER_KEY, Update};
 use crate::operations::actors::keyed;
+use crate::operations::pubsub::events::{Inbox, USER_KEY, Update};
 use crate::operations::service::Part;
 use crate::workload::{Caller, Ticket};
 use crate::world::World;

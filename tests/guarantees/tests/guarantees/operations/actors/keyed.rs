@@ -9,8 +9,8 @@ use nebula::prelude::*;
 use nebula::testing::ms;
 use tokio::time::sleep;
 
-use crate::operations::Operation;
 use crate::history::{Contract, Outcome, Receipt, Targets};
+use crate::operations::Operation;
 use crate::workload::{Caller, Provider, TenureGuard, Ticket};
 
 /// So many that a call has timed out before the next call of its actor starts.

@@ -9,9 +9,9 @@ use nebula::prelude::*;
 use nebula::testing::ms;
 use tokio::time::sleep;
 
+use crate::history::{Completion, Contract, Outcome, Receipt, Targets, WORK_TIME};
 use crate::operations::Operation;
 use crate::operations::exclusion::locks::start_voter;
-use crate::history::{Completion, Contract, Outcome, Receipt, Targets, WORK_TIME};
 use crate::workload::{Caller, Provider, Ticket};
 
 /// The manual recommends it for exclusive mode.

@@ -9,11 +9,11 @@ use nebula::shared::{Counter, Key};
 use nebula::testing::ms;
 use tokio::time::sleep;
 
-use crate::operations::calls::UNARY;
 use super::locks::start_voter;
+use crate::history::{Completion, Contract, Outcome, PROVIDERS, Targets};
+use crate::operations::calls::UNARY;
 use crate::operations::shared_state::run_wall_clock;
 use crate::operations::{Operation, service};
-use crate::history::{Completion, Contract, Outcome, PROVIDERS, Targets};
 use crate::workload::{Caller, Provider, Ticket};
 
 const PROGRESS: Key<Counter> = Key::new("progress");

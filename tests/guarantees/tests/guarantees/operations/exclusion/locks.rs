@@ -10,8 +10,8 @@ use nebula::testing::ms;
 use nebula_voter::{RunningVoter, Voter};
 use tokio::time::sleep;
 
-use crate::operations::Operation;
 use crate::history::{Contract, Outcome, PROVIDERS, ProviderId, Receipt, WORK_TIME};
+use crate::operations::Operation;
 use crate::workload::{Caller, Provider, Ticket};
 use crate::world::World;
 

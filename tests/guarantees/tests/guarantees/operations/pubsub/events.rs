@@ -8,10 +8,10 @@ use nebula::prelude::*;
 use nebula::pubsub::{Event, PublishError};
 use serde::{Deserialize, Serialize};
 
-use crate::operations::Operation;
 use crate::history::{
     Completion, Contract, Gap, Outcome, Process, Publication, Subscription, Targets, WORK_TIME,
 };
+use crate::operations::Operation;
 use crate::workload::{Caller, Provider, Ticket, Workload};
 
 /// The event key that the user subscribes to.

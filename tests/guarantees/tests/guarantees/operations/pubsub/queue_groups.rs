@@ -10,9 +10,9 @@ use nebula::{Node, event, service};
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
-use crate::operations::Operation;
 use crate::checker::is_unfinished;
 use crate::history::{Completion, Contract, Outcome, Tally, Targets};
+use crate::operations::Operation;
 use crate::workload::{Caller, Provider, Ticket};
 use crate::world::provider_id;
 

@@ -9,11 +9,11 @@ use serde::{Deserialize, Serialize};
 use tokio::task::coop::unconstrained;
 use tokio::time::{sleep, timeout};
 
-use crate::operations::Operation;
-use crate::operations::shared_state::run_wall_clock;
 use crate::history::{
     Completion, Contract, Outcome, PROVIDERS, Process, ProviderId, Publication, Targets,
 };
+use crate::operations::Operation;
+use crate::operations::shared_state::run_wall_clock;
 use crate::workload::{Caller, Ticket};
 
 /// Between two values. The wall clock, which orders them, advances meanwhile.
