@@ -12,6 +12,7 @@ use crate::directory::replica::{
     DirectoryReplica, NodeRecordVersion, decode_digest, encode_digest,
 };
 use crate::directory::{MAX_RECORD_BYTES, NodeStatus};
+use crate::fleet::fuzz as fleet;
 use crate::identity::key::{parse_generation, parse_seed};
 use crate::identity::{Cookie, NodeId, SecretKey};
 use crate::join::{Seed, local};
@@ -24,7 +25,6 @@ use crate::transport::tunnel::framing::{complete_len, first_datagram, put_datagr
 use crate::transport::tunnel::proxy::Proxy;
 use crate::transport::tunnel::{TunnelId, http};
 use crate::trust::fuzz as trust;
-use crate::wire::fleet_fuzz as fleet;
 use crate::wire::{
     FleetMessage, FrameDecoder, Hello, Introduction, Message, ReplyStatus, Welcome, put_frame,
 };

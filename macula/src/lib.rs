@@ -27,6 +27,7 @@ pub mod directory;
 #[doc(hidden)]
 pub mod disk;
 mod error;
+pub mod fleet;
 pub mod identity;
 mod incidents;
 mod io;
@@ -38,22 +39,12 @@ mod reports;
 pub mod rpc;
 #[cfg(test)]
 mod sim;
+mod start;
 mod transport;
 pub mod trust;
 mod util;
 mod wire;
 mod wire_keys;
-
-/// The parts from which `nebula` builds fleets. Not a stable API.
-#[doc(hidden)]
-pub mod fleet {
-    pub use crate::mesh::fleet::batch::Batches;
-    pub use crate::mesh::fleet::forward::NextHop;
-    pub use crate::mesh::fleet::send::{Address, Recipient, hub_request};
-    pub use crate::mesh::fleet::table::{Leaf, leaf_key};
-    pub use crate::mesh::fleet::{FORWARD, HUB, MULTICAST, is_hub};
-    pub use crate::rpc::signed::{NodeClock, Origin};
-}
 
 pub use error::{ServeError, StartError};
 pub use incidents::{Incident, IncidentCause, IncidentKind};

@@ -30,41 +30,21 @@
 //! - `PartialMesh::neighbours`, `Cluster::state`
 //! - `Cluster::state`, then the revocations or `LocalNode::identity`
 
-mod accept;
-mod builder;
+pub(crate) mod base;
 mod calls;
-mod causes;
-mod cluster;
-mod components;
-mod connections;
+pub(crate) mod components;
 mod dht;
-mod dial;
+pub(crate) mod dial;
 pub(crate) mod directory_sync;
-mod dispatch;
-pub(crate) mod fleet;
-mod hidden;
-mod hidden_peers;
-mod join;
-mod join_status;
-mod links;
-mod local;
-mod members;
-mod monitor;
-mod own_record;
-mod own_relays;
-mod partial;
+pub(crate) mod gossip;
+pub(crate) mod join;
+pub(crate) mod own_record;
+pub(crate) mod own_relays;
+pub(crate) mod peers;
 mod race;
-mod reach;
-mod refresh;
-mod reporter;
-mod seed_dial;
-mod shared_key;
+pub(crate) mod settings;
 mod shutdown;
-mod start;
-mod tasks;
-mod trust;
-mod upkeep;
-pub(crate) mod verify;
+pub(crate) mod trust;
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -77,11 +57,12 @@ use nebula_util::opaque::Opaque;
 use tokio::sync::{broadcast, watch};
 use tokio::time::Instant;
 
-pub use self::builder::MeshBuilder;
+use self::base::Core;
+pub use self::base::reach::{PeerPath, Reach, RelayLimits};
 pub use self::calls::MethodCalls;
-use self::components::{Core, MeshInner};
+use self::components::MeshInner;
 pub use self::own_record::HeldServices;
-pub use self::reach::{PeerPath, Reach, RelayLimits};
+pub use self::settings::MeshBuilder;
 use crate::directory::{NodeRecord, RecordError, View};
 use crate::identity::NodeId;
 use crate::join::Joining;
@@ -92,7 +73,7 @@ use crate::reports::{MemberChange, MemberEvent, Traffic};
 /// The node runs until [`shutdown`](Self::shutdown) or process exit. Dropping the handles does not
 /// stop it.
 #[derive(Clone)]
-pub struct Mesh(Arc<Opaque<MeshInner>>);
+pub struct Mesh(pub(crate) Arc<Opaque<MeshInner>>);
 
 impl Mesh {
     /// Returns a builder for a node with this name. Operators and selectors refer to the node as

@@ -8,7 +8,7 @@ mod belief;
 mod gossip;
 mod probe;
 mod redial;
-mod sweep;
+pub(crate) mod sweep;
 
 use std::collections::BTreeMap;
 use std::time::Duration;

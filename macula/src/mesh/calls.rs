@@ -13,7 +13,7 @@ use nebula_util::wait::deadline_after;
 use tokio::time::{Instant, timeout_at};
 
 use super::Mesh;
-use super::reach::PeerPath;
+use super::base::reach::PeerPath;
 use crate::identity::NodeId;
 use crate::reports::PeerState;
 use crate::rpc::client::ChannelProvider;
@@ -172,7 +172,7 @@ impl Mesh {
         if let Some(channel) =
             self.0.core.connections.channel(&node).filter(|it| it.calls().len() > 0)
         {
-            super::refresh::answers_ping(&channel).await;
+            super::gossip::refresh::answers_ping(&channel).await;
         }
     }
 

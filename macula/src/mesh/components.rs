@@ -7,87 +7,53 @@ use std::sync::{Arc, Weak};
 use futures_util::future::BoxFuture;
 use quinn::Connection;
 
-use super::cluster::Cluster;
-use super::connections::Connections;
+use super::base::Core;
 use super::dial::{ChannelOpener, Dialler};
 use super::directory_sync::DirectorySync;
-use super::dispatch::Dispatcher;
-use super::fleet::attachment::Attachment;
-use super::fleet::hub::Hub;
-use super::hidden::ClusterFollower;
-use super::hidden_peers::HiddenPeers;
-use super::join_status::JoinStatus;
-use super::links::SocketNegotiator;
-use super::local::LocalNode;
-use super::members::MemberTracker;
+use super::gossip::members::MemberTracker;
+use super::gossip::partial::PartialMesh;
+use super::gossip::refresh::Refresher;
+use super::gossip::verify::ClaimVerifier;
 use super::own_record::RecordPublisher;
-use super::partial::PartialMesh;
-use super::reach::Reachability;
-use super::refresh::Refresher;
-use super::reporter::Reporter;
+use super::peers::dispatch::Dispatcher;
+use super::peers::hidden::ClusterFollower;
+use super::peers::hidden_peers::HiddenPeers;
+use super::peers::links::SocketNegotiator;
+use super::peers::upkeep::ConnectionSupervisor;
 use super::shutdown::Shutdown;
 use super::trust::TrustEnforcer;
-use super::upkeep::ConnectionSupervisor;
-use super::verify::ClaimVerifier;
 use crate::dht::DhtState;
-use crate::directory::record::SignedRecord;
+use crate::fleet::attachment::Attachment;
+use crate::fleet::hub::Hub;
 use crate::identity::SecretKey;
-use crate::join::isolation::Isolation;
 use crate::join::local_peers::PublishedAddressFiles;
 use crate::rpc::channel::Channel;
 use crate::transport::admission::AdmittedPeer;
 use crate::transport::socket::handshake::SocketConfig;
-use crate::util::log_throttle::PeerLogThrottle;
-
-/// The lowest components. A constructor takes from here those that its component needs.
-pub(super) struct Core {
-    pub(super) local: Arc<LocalNode>,
-    pub(super) reach: Arc<Reachability>,
-    pub(super) cluster: Arc<Cluster>,
-    pub(super) join_status: Arc<JoinStatus>,
-    pub(super) reporter: Arc<Reporter>,
-    pub(super) connections: Arc<Connections>,
-}
-
-impl Core {
-    pub(super) fn new(
-        local: Arc<LocalNode>,
-        reach: Arc<Reachability>,
-        local_record: SignedRecord,
-        log: Arc<PeerLogThrottle>,
-        isolation: Isolation,
-    ) -> Self {
-        let cluster = Cluster::new(&local, local_record);
-        let join_status = JoinStatus::new(&local, &cluster, isolation);
-        let reporter = Reporter::new(&local, &cluster, log);
-        let connections = Connections::new(&local, &reach, &cluster);
-        Self { local, reach, cluster, join_status, reporter, connections }
-    }
-}
 
 /// The components of a node. Only startup and the methods of [`crate::Mesh`] see all of them.
-pub(super) struct MeshInner {
-    pub(super) dht: Arc<DhtState>,
-    pub(super) core: Core,
-    pub(super) dialler: Arc<Dialler>,
-    pub(super) publisher: Arc<RecordPublisher>,
-    pub(super) shutdown: Arc<Shutdown>,
-    pub(super) verifier: Arc<ClaimVerifier>,
-    pub(super) refresher: Arc<Refresher>,
-    pub(super) partial_mesh: Arc<PartialMesh>,
-    pub(super) members: Arc<MemberTracker>,
-    pub(super) enforcer: Arc<TrustEnforcer>,
-    pub(super) directory: Arc<DirectorySync>,
-    pub(super) supervisor: Arc<ConnectionSupervisor>,
-    pub(super) follower: Arc<ClusterFollower>,
-    pub(super) attachment: Arc<Attachment>,
-    pub(super) hub: Arc<Hub>,
-    pub(super) hidden_peers: Arc<HiddenPeers>,
-    pub(super) dispatcher: Arc<Dispatcher>,
+pub(crate) struct MeshInner {
+    pub(crate) dht: Arc<DhtState>,
+    pub(crate) core: Core,
+    pub(crate) dialler: Arc<Dialler>,
+    pub(crate) publisher: Arc<RecordPublisher>,
+    pub(crate) shutdown: Arc<Shutdown>,
+    pub(crate) verifier: Arc<ClaimVerifier>,
+    pub(crate) refresher: Arc<Refresher>,
+    pub(crate) partial_mesh: Arc<PartialMesh>,
+    pub(crate) members: Arc<MemberTracker>,
+    pub(crate) enforcer: Arc<TrustEnforcer>,
+    pub(crate) directory: Arc<DirectorySync>,
+    pub(crate) supervisor: Arc<ConnectionSupervisor>,
+    pub(crate) follower: Arc<ClusterFollower>,
+    pub(crate) attachment: Arc<Attachment>,
+    pub(crate) hub: Arc<Hub>,
+    pub(crate) hidden_peers: Arc<HiddenPeers>,
+    pub(crate) dispatcher: Arc<Dispatcher>,
 }
 
 impl MeshInner {
-    pub(super) fn new(
+    pub(crate) fn new(
         core: Core,
         key: SecretKey,
         key_lock: Option<File>,

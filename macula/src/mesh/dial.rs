@@ -3,10 +3,10 @@
 //! that have stopped working, and `address_reuse` checks members whose address another has taken.
 
 mod address_reuse;
-pub(super) mod hole_punching;
-pub(super) mod nat_traversal;
+pub(crate) mod hole_punching;
+pub(crate) mod nat_traversal;
 mod over_tcp;
-pub(super) mod redial;
+pub(crate) mod redial;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -20,14 +20,14 @@ use rand::RngExt;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::cluster::Cluster;
-use super::components::Core;
-use super::connections::Connections;
-use super::connections::pool::{ConnectionPool, PeerRoute, PendingDial};
-use super::join_status::JoinStatus;
-use super::local::LocalNode;
-use super::reach::{Reachability, needs_relay};
-use super::reporter::Reporter;
+use super::base::Core;
+use super::base::cluster::Cluster;
+use super::base::connections::Connections;
+use super::base::connections::pool::{ConnectionPool, PeerRoute, PendingDial};
+use super::base::join_status::JoinStatus;
+use super::base::local::LocalNode;
+use super::base::reach::{Reachability, needs_relay};
+use super::base::reporter::Reporter;
 use crate::identity::NodeId;
 use crate::rpc::RpcError;
 use crate::rpc::channel::Channel;
@@ -42,7 +42,7 @@ const HANDSHAKES_PER_DIAL: u32 = 4;
 
 /// Turns a dialled connection into a channel. This is the only upcall between the components: the
 /// handlers of a channel's messages themselves depend on the [`Dialler`].
-pub(super) trait ChannelOpener: Send + Sync {
+pub(crate) trait ChannelOpener: Send + Sync {
     fn open_dialled(
         &self,
         connection: Connection,
@@ -58,7 +58,7 @@ enum DialOutcome {
 }
 
 /// Opens outgoing connections, and chooses their paths.
-pub(super) struct Dialler {
+pub(crate) struct Dialler {
     timeout_factor: AtomicU32,
     local: Arc<LocalNode>,
     reach: Arc<Reachability>,
@@ -76,7 +76,7 @@ pub(super) struct Dialler {
 }
 
 impl Dialler {
-    pub(super) fn new(core: &Core, opener: Weak<dyn ChannelOpener>) -> Arc<Self> {
+    pub(crate) fn new(core: &Core, opener: Weak<dyn ChannelOpener>) -> Arc<Self> {
         Arc::new(Self {
             timeout_factor: AtomicU32::new(1),
             local: core.local.clone(),
@@ -93,7 +93,7 @@ impl Dialler {
     }
 
     /// Multiplies the timeouts of later dials. Only for a leaf, which dials one node at a time.
-    pub(super) fn set_timeout_factor(&self, factor: u32) {
+    pub(crate) fn set_timeout_factor(&self, factor: u32) {
         self.timeout_factor.store(factor, Ordering::Relaxed);
         if let Some(tunnels) = &self.local.endpoint.tunnels {
             tunnels.timeout_factor.store(factor, Ordering::Relaxed);
@@ -103,7 +103,7 @@ impl Dialler {
     /// Connects to the node at this address if it belongs to the realm. If `expected` is set, only
     /// that node is accepted. The address may be a node's virtual address, if a relay to that node
     /// has been chosen.
-    pub(super) async fn connect_to(
+    pub(crate) async fn connect_to(
         self: &Arc<Self>,
         addr: SocketAddr,
         expected: Option<NodeId>,
@@ -189,7 +189,7 @@ impl Dialler {
     }
 
     /// Returns the channel to a peer, dialling if there is none.
-    pub(super) async fn channel_to(
+    pub(crate) async fn channel_to(
         self: &Arc<Self>,
         peer: NodeId,
         addr: SocketAddr,
@@ -208,7 +208,7 @@ impl Dialler {
 
     /// Dials a peer in the background. Calls to the peer wait for the result, unless there is a
     /// responsive connection to it.
-    pub(super) fn begin_dial(
+    pub(crate) fn begin_dial(
         self: &Arc<Self>,
         pool: &mut ConnectionPool,
         peer: NodeId,

@@ -1,6 +1,6 @@
 //! Directory replication between a node and its peers: push, pull and anti-entropy.
 
-pub(super) mod fact_broadcast;
+pub(crate) mod fact_broadcast;
 mod missed_failures;
 mod missed_generations;
 
@@ -13,16 +13,16 @@ use rand::RngExt;
 use rand::seq::IteratorRandom;
 use tokio::time::{Instant, sleep_until};
 
-use super::cluster::{Cluster, ClusterState};
-use super::components::Core;
-use super::connections::{Connections, MAX_RECORDS_PER_PULL};
+use super::base::Core;
+use super::base::cluster::{Cluster, ClusterState};
+use super::base::connections::{Connections, MAX_RECORDS_PER_PULL};
+use super::base::join_status::JoinStatus;
+use super::base::local::LocalNode;
+use super::base::reach::Reachability;
+use super::base::reporter::Reporter;
 use super::dial::Dialler;
-use super::join_status::JoinStatus;
-use super::local::LocalNode;
+use super::gossip::partial::PartialMesh;
 use super::own_record::RecordPublisher;
-use super::partial::PartialMesh;
-use super::reach::Reachability;
-use super::reporter::Reporter;
 use super::trust::TrustEnforcer;
 use crate::directory::facts::{decode_batch, encode_batch};
 use crate::directory::record::SignedRecord;
@@ -53,7 +53,7 @@ pub(crate) const MISSED_GOSSIP_DELAY: Duration = Duration::from_secs(1);
 const MAX_MISSED_NODE_DIALS: usize = 4;
 
 /// Exchanges records and facts with peers.
-pub(super) struct DirectorySync {
+pub(crate) struct DirectorySync {
     local: Arc<LocalNode>,
     reach: Arc<Reachability>,
     cluster: Arc<Cluster>,
@@ -69,7 +69,7 @@ pub(super) struct DirectorySync {
 }
 
 impl DirectorySync {
-    pub(super) fn new(
+    pub(crate) fn new(
         core: &Core,
         dialler: &Arc<Dialler>,
         publisher: &Arc<RecordPublisher>,
@@ -94,7 +94,7 @@ impl DirectorySync {
     /// Sends a new peer the local record, and a summary that makes it compare directories. Both are
     /// skipped if the peer is certain to be up to date: neither side is `joining`, and no record
     /// has changed for a while.
-    pub(super) fn send_directory_state(&self, link: &Arc<PeerLink>, joining: bool) {
+    pub(crate) fn send_directory_state(&self, link: &Arc<PeerLink>, joining: bool) {
         let (local_record, summary) = {
             let state = self.cluster.state();
             let joined = !joining && self.join_status.has_member_table() && !self.local.is_partial;
@@ -112,7 +112,7 @@ impl DirectorySync {
         self.connections.send_counted(link, Message::Summary(summary));
     }
 
-    pub(super) fn on_record(self: &Arc<Self>, link: &Arc<PeerLink>, bytes: Bytes) {
+    pub(crate) fn on_record(self: &Arc<Self>, link: &Arc<PeerLink>, bytes: Bytes) {
         if self.cluster.state().replica().contains_encoded(&bytes) {
             return;
         }
@@ -183,7 +183,7 @@ impl DirectorySync {
         }
     }
 
-    pub(super) fn on_summary(&self, link: &Arc<PeerLink>, remote_summary: u64) {
+    pub(crate) fn on_summary(&self, link: &Arc<PeerLink>, remote_summary: u64) {
         let digest = {
             let state = self.cluster.state();
             if state.replica().summary() == remote_summary {
@@ -202,7 +202,7 @@ impl DirectorySync {
         }
     }
 
-    pub(super) fn on_digest(self: &Arc<Self>, link: &Arc<PeerLink>, bytes: &[u8]) {
+    pub(crate) fn on_digest(self: &Arc<Self>, link: &Arc<PeerLink>, bytes: &[u8]) {
         let Ok(remote_digest) = decode_digest(bytes) else {
             if let Some(suppressed) =
                 self.reporter.may_log(LogTopic::BadDigest, LogSubject::Node(link.peer.id))
@@ -235,7 +235,7 @@ impl DirectorySync {
         self.connections.pull(link, wanted);
     }
 
-    pub(super) fn on_pull(&self, link: &Arc<PeerLink>, nodes: &[NodeId]) {
+    pub(crate) fn on_pull(&self, link: &Arc<PeerLink>, nodes: &[NodeId]) {
         let records: Vec<_> = {
             let state = self.cluster.state();
             let wanted = nodes.iter().take(MAX_RECORDS_PER_PULL);
@@ -255,7 +255,7 @@ impl DirectorySync {
         (!is_withheld).then(|| signed_record.bytes().clone())
     }
 
-    pub(super) fn on_load_reports(&self, bytes: &[u8]) {
+    pub(crate) fn on_load_reports(&self, bytes: &[u8]) {
         match decode_batch(bytes) {
             Ok(entries) => {
                 self.cluster.state().load_reports_mut().merge(entries, Instant::now().into_std())
@@ -270,7 +270,7 @@ impl DirectorySync {
 
     /// Runs once per round: removes departed nodes, closes surplus connections and sends
     /// keep-alives.
-    pub(super) fn run_maintenance(&self) {
+    pub(crate) fn run_maintenance(&self) {
         self.connections.pool().sweep(Instant::now());
         self.connections.close_unused();
         self.connections.send_keep_alives();
@@ -279,7 +279,7 @@ impl DirectorySync {
 
     /// Runs once per round: compares directories with one peer, sends facts, and removes dead
     /// nodes.
-    pub(super) async fn run_directory_sync(self: Arc<Self>) {
+    pub(crate) async fn run_directory_sync(self: Arc<Self>) {
         let mut next_round = Instant::now();
         // Peers are selected round-robin, starting at a different peer on each node.
         let mut cursor = self.local.me().id;

@@ -12,6 +12,7 @@
 //! table*, the list of all members.
 
 mod progress;
+pub(crate) mod seed_dial;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -29,14 +30,14 @@ use tokio::sync::broadcast::error::{RecvError, TryRecvError};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
-use super::cluster::Cluster;
-use super::components::Core;
-use super::join_status::JoinStatus;
-use super::local::LocalNode;
+use self::seed_dial::SeedDialler;
+use super::base::Core;
+use super::base::cluster::Cluster;
+use super::base::join_status::JoinStatus;
+use super::base::local::LocalNode;
+use super::base::reach::needs_relay;
+use super::base::reporter::Reporter;
 use super::own_record::RecordPublisher;
-use super::reach::needs_relay;
-use super::reporter::Reporter;
-use super::seed_dial::SeedDialler;
 use crate::identity::NodeId;
 use crate::incidents::{IncidentCause, IncidentKind};
 use crate::join::attempt::{JoinAttemptResult, JoinRetries, KnownAddrs, KnownMembers};
@@ -80,7 +81,7 @@ pub(crate) struct DiscoverySources {
 
 impl DiscoverySources {
     /// Reads the seed files again. Each error is logged once.
-    pub(super) async fn reread_files(&mut self) {
+    pub(crate) async fn reread_files(&mut self) {
         let lists = self.seeds.clone();
         let read = tokio::task::spawn_blocking(move || lists.reread()).await;
         let Ok((lists, errors)) = read else { return };
@@ -94,7 +95,7 @@ impl DiscoverySources {
     }
 
     /// Returns the nodes discovered on the LAN, as seeds.
-    pub(super) fn lan_seeds(&mut self) -> Vec<Seed> {
+    pub(crate) fn lan_seeds(&mut self) -> Vec<Seed> {
         #[cfg(feature = "lan")]
         if let Some(lan) = &mut self.lan {
             let seeds = lan.addrs().into_iter();
@@ -106,7 +107,7 @@ impl DiscoverySources {
 
 /// Starts the join task. Attempts continue for as long as the node runs, so that a lost seed or
 /// local node is found again.
-pub(super) fn start_joining(
+pub(crate) fn start_joining(
     core: &Core,
     publisher: Arc<RecordPublisher>,
     seed_dialler: Arc<SeedDialler>,
@@ -133,7 +134,7 @@ pub(super) fn start_joining(
 }
 
 /// Waits up to `max_wait` until the node has joined.
-pub(super) async fn wait_until_joined(core: &Core, max_wait: Duration) {
+pub(crate) async fn wait_until_joined(core: &Core, max_wait: Duration) {
     let mut joining = core.join_status.watch_joining();
     let log_delay = max_wait.min(WAITING_LOG_DELAY);
     if timeout(log_delay, joining.wait_for(|joining| joining.joined)).await.is_err()

@@ -17,13 +17,13 @@ use rustls::sign::SigningKey;
 use tokio::sync::Notify;
 
 use super::Mesh;
-use super::cluster::Cluster;
-use super::components::Core;
-use super::connections::Connections;
-use super::join_status::JoinStatus;
-use super::local::LocalNode;
-use super::reporter::Reporter;
-use super::shared_key::DuplicateKeyVerdict;
+use super::base::Core;
+use super::base::cluster::Cluster;
+use super::base::connections::Connections;
+use super::base::join_status::JoinStatus;
+use super::base::local::LocalNode;
+use super::base::reporter::Reporter;
+use super::base::shared_key::DuplicateKeyVerdict;
 use crate::directory::record::{NodeRecord, RecordError, SignedRecord};
 use crate::directory::{MAX_RECORD_BYTES, MAX_SERVICES};
 use crate::error::ServeError;
@@ -36,7 +36,7 @@ use crate::sync::Mutex;
 use crate::wire::Message;
 
 /// Signs this node's record, and keeps it consistent with the service table.
-pub(super) struct RecordPublisher {
+pub(crate) struct RecordPublisher {
     local: Arc<LocalNode>,
     cluster: Arc<Cluster>,
     join_status: Arc<JoinStatus>,
@@ -44,7 +44,7 @@ pub(super) struct RecordPublisher {
     connections: Arc<Connections>,
     key: Arc<dyn SigningKey>,
     /// Notified instead of publishing a record, if this node is hidden.
-    pub(super) leaf_changed: Notify,
+    pub(crate) leaf_changed: Notify,
     /// Held across each read-modify-write of the service table.
     services_lock: Mutex<()>,
     /// While nonzero, service changes are not published to other nodes.
@@ -52,7 +52,7 @@ pub(super) struct RecordPublisher {
 }
 
 impl RecordPublisher {
-    pub(super) fn new(core: &Core, key: SecretKey) -> Arc<Self> {
+    pub(crate) fn new(core: &Core, key: SecretKey) -> Arc<Self> {
         Arc::new(Self {
             local: core.local.clone(),
             cluster: core.cluster.clone(),
@@ -67,13 +67,13 @@ impl RecordPublisher {
     }
 
     /// Signs with the node's identity key.
-    pub(super) fn sign(&self, message: &[u8]) -> [u8; 64] {
+    pub(crate) fn sign(&self, message: &[u8]) -> [u8; 64] {
         crypto::sign(&*self.key, message)
     }
 
     /// Changes the record of this node, and publishes it. If the new record is invalid, the old one
     /// is kept.
-    pub(super) fn update_record(&self, change: impl FnOnce(&mut NodeRecord)) {
+    pub(crate) fn update_record(&self, change: impl FnOnce(&mut NodeRecord)) {
         if let Err(error) = self.try_update_record(change) {
             tracing::error!(
                 target: "macula::mesh::own_record",
@@ -87,7 +87,7 @@ impl RecordPublisher {
     ///
     /// # Errors
     /// The record would exceed a limit. Nothing is changed.
-    pub(super) fn try_update_record(
+    pub(crate) fn try_update_record(
         &self,
         change: impl FnOnce(&mut NodeRecord),
     ) -> Result<(), RecordError> {
@@ -139,7 +139,7 @@ impl RecordPublisher {
 
     /// Sets whether this node is [provisional](crate::join::provisional). If that is a change,
     /// publishes the record again, which shows that.
-    pub(super) fn set_provisional(&self, is_provisional: bool) {
+    pub(crate) fn set_provisional(&self, is_provisional: bool) {
         if is_provisional != self.join_status.is_provisional() {
             self.join_status.set_provisional(is_provisional);
             self.update_record(|_| ());
@@ -148,7 +148,7 @@ impl RecordPublisher {
 
     /// Advances the [`Isolation`] of this node. If it stops searching, publishes the record again,
     /// which shows that.
-    pub(super) fn advance_isolation(&self, isolation: Isolation) {
+    pub(crate) fn advance_isolation(&self, isolation: Isolation) {
         let was_searching = self.join_status.is_searching();
         self.join_status.advance_isolation(isolation);
         if was_searching && !self.join_status.is_searching() {
@@ -157,7 +157,7 @@ impl RecordPublisher {
     }
 
     /// Gossips a hint of this node's latest record version.
-    pub(super) fn announce(&self) {
+    pub(crate) fn announce(&self) {
         let (incarnation, version) = self.cluster.state().local_record().record().full_version();
         let hint = RecordVersionHint { node: self.local.me().id, incarnation, version };
         self.local.membership.send_detached(MembershipInput::Announce(hint));
@@ -166,7 +166,7 @@ impl RecordPublisher {
     /// Handles a received record of this node that appears newer than the current record, for
     /// example after the clock was set back. It may be from an earlier run, or be the final record
     /// of this run. The node continues with a higher incarnation.
-    pub(super) fn raise_incarnation(&self, received: &NodeRecord) {
+    pub(crate) fn raise_incarnation(&self, received: &NodeRecord) {
         let local_record = self.cluster.state().local_record().record().clone();
         if received.full_version() <= local_record.full_version() {
             return;
@@ -374,14 +374,14 @@ fn position(services: &[Arc<Service>], name: &str) -> Result<usize, ServeError> 
 }
 
 /// Sets the start time of a service to the current time, unless it is already set.
-pub(super) fn set_start_time(service: &mut Service) {
+pub(crate) fn set_start_time(service: &mut Service) {
     if service.started == 0 {
         service.started = now_ms();
     }
 }
 
 /// Returns the milliseconds since the Unix epoch.
-pub(super) fn now_ms() -> u64 {
+pub(crate) fn now_ms() -> u64 {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(now.as_millis()).unwrap_or(u64::MAX)
 }

@@ -10,14 +10,14 @@ use futures_util::stream::FuturesUnordered;
 use nebula_util::discard::Discard as _;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::cluster::Cluster;
-use super::components::Core;
-use super::connections::Connections;
+use super::base::Core;
+use super::base::cluster::Cluster;
+use super::base::connections::Connections;
+use super::base::local::LocalNode;
+use super::base::reach::{ObservedAddr, Reachability, needs_relay};
 use super::dial::Dialler;
 use super::dial::nat_traversal::rendezvous_hash;
-use super::local::LocalNode;
 use super::own_record::RecordPublisher;
-use super::reach::{ObservedAddr, Reachability, needs_relay};
 use crate::identity::NodeId;
 use crate::rpc::channel::Channel;
 use crate::transport::relay::node_addr::NodeIdPrefix;
@@ -37,7 +37,7 @@ const REBINDING_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const REBINDING_CHECK_DELAY: Duration = Duration::from_millis(2);
 
 /// Keeps a node connected to its relays, and a relay's table of addresses current.
-pub(super) struct RelayKeeper {
+pub(crate) struct RelayKeeper {
     local: Arc<LocalNode>,
     reach: Arc<Reachability>,
     cluster: Arc<Cluster>,
@@ -47,7 +47,7 @@ pub(super) struct RelayKeeper {
 }
 
 impl RelayKeeper {
-    pub(super) fn new(
+    pub(crate) fn new(
         core: &Core,
         dialler: &Arc<Dialler>,
         publisher: &Arc<RecordPublisher>,
@@ -64,7 +64,7 @@ impl RelayKeeper {
 
     /// Periodically asks relays for this node's observed address, and keeps the connections to them
     /// alive.
-    pub(super) async fn maintain_relays(self: Arc<Self>) {
+    pub(crate) async fn maintain_relays(self: Arc<Self>) {
         let mut changed = self.cluster.watch_view();
         let mut uses_tcp = self.reach.watch_uses_tcp();
         loop {
@@ -153,7 +153,7 @@ impl RelayKeeper {
     /// Tracks NAT rebinding, so that packets are forwarded to each node's current source address.
     /// Also dials unconnected members for which packets have arrived, because the sender may have
     /// no other path.
-    pub(super) async fn track_nat_rebinding(self: Arc<Self>) {
+    pub(crate) async fn track_nat_rebinding(self: Arc<Self>) {
         let Some(socket) = &self.local.endpoint.relays else { return };
         let mut next_full_check = Instant::now() + REBINDING_CHECK_INTERVAL;
         loop {

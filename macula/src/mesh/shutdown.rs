@@ -19,10 +19,10 @@ use nebula_util::wait::deadline_after;
 use tokio::runtime::Handle;
 
 use super::Mesh;
-use super::components::Core;
-use super::connections::Connections;
-use super::local::LocalNode;
-use super::tasks::LAST_PACKETS_TIMEOUT;
+use super::base::Core;
+use super::base::connections::Connections;
+use super::base::local::LocalNode;
+use super::base::tasks::LAST_PACKETS_TIMEOUT;
 use crate::directory::NodeStatus;
 use crate::join::local_peers::PublishedAddressFiles;
 use crate::membership::MembershipInput;
@@ -129,7 +129,7 @@ impl Mesh {
 }
 
 /// Stops the node, and releases the files that it holds while it runs.
-pub(super) struct Shutdown {
+pub(crate) struct Shutdown {
     local: Arc<LocalNode>,
     connections: Arc<Connections>,
     /// The lock on the key file.
@@ -139,7 +139,7 @@ pub(super) struct Shutdown {
 }
 
 impl Shutdown {
-    pub(super) fn new(
+    pub(crate) fn new(
         core: &Core,
         key_lock: Option<File>,
         address_files: Arc<PublishedAddressFiles>,
@@ -153,7 +153,7 @@ impl Shutdown {
     }
 
     /// Stops all tasks without notifying the cluster.
-    pub(super) fn abort(&self) {
+    pub(crate) fn abort(&self) {
         self.address_files.leave();
         *self.key_lock.lock() = None;
 

@@ -28,16 +28,16 @@ use bytes::Bytes;
 use tokio::time::timeout_at;
 
 use self::access::PolicyWarnings;
-pub(super) use self::reload::LoadedTrust;
+pub(crate) use self::reload::LoadedTrust;
 use self::warnings::LoggedWarnings;
 use super::Mesh;
-use super::cluster::Cluster;
-use super::components::Core;
-use super::connections::Connections;
-use super::local::LocalNode;
-use super::members::MemberTracker;
+use super::base::Core;
+use super::base::cluster::Cluster;
+use super::base::connections::Connections;
+use super::base::local::LocalNode;
+use super::base::reporter::Reporter;
+use super::gossip::members::MemberTracker;
 use super::own_record::RecordPublisher;
-use super::reporter::Reporter;
 use crate::directory::{NodeRecord, NodeStatus};
 use crate::identity::NodeId;
 use crate::incidents::IncidentKind;
@@ -133,7 +133,7 @@ impl Mesh {
 }
 
 /// Keeps the trust store current, and evicts the peers and records that it no longer accepts.
-pub(super) struct TrustEnforcer {
+pub(crate) struct TrustEnforcer {
     local: Arc<LocalNode>,
     cluster: Arc<Cluster>,
     reporter: Arc<Reporter>,
@@ -143,7 +143,7 @@ pub(super) struct TrustEnforcer {
 }
 
 impl TrustEnforcer {
-    pub(super) fn new(
+    pub(crate) fn new(
         core: &Core,
         publisher: &Arc<RecordPublisher>,
         members: &Arc<MemberTracker>,
@@ -247,7 +247,7 @@ impl TrustEnforcer {
     /// Sends the peer this node's proofs and the summary of its revocations, if they have changed.
     /// `is_attached` means that the peer is a leaf of this hub. A hub and its leaves exchange no
     /// summaries.
-    pub(super) fn send_trust_changes(
+    pub(crate) fn send_trust_changes(
         &self,
         policy: &TrustPolicy,
         link: &Arc<PeerLink>,
@@ -278,7 +278,7 @@ impl TrustEnforcer {
         }
     }
 
-    pub(super) fn on_trust_message(&self, link: &Arc<PeerLink>, message: TrustMessage) {
+    pub(crate) fn on_trust_message(&self, link: &Arc<PeerLink>, message: TrustMessage) {
         match message {
             TrustMessage::Proofs { credential, .. } if credential.len() > MAX_SIGNED_BYTES => {
                 link.close_for_violation();
@@ -298,7 +298,7 @@ impl TrustEnforcer {
     }
 
     /// Reports that a peer has closed its connection because it no longer trusts this node.
-    pub(super) fn report_distrust(&self, link: &PeerLink) {
+    pub(crate) fn report_distrust(&self, link: &PeerLink) {
         let Some(reason) = link.distrust.get() else { return };
         self.local.trust.record_rejection();
         let peer = self.cluster.name_of(&link.peer.id);
@@ -312,7 +312,7 @@ impl TrustEnforcer {
 
     /// Returns the certificate that proves the record's name and tags, or `None` if this node
     /// accepts the record without one.
-    pub(super) fn check_record(
+    pub(crate) fn check_record(
         &self,
         record: &NodeRecord,
     ) -> Result<Option<Arc<Certificate>>, CertificateError> {
@@ -354,7 +354,7 @@ impl TrustEnforcer {
 
     /// Rejects a record, so that it is not pulled again. If an earlier record of the node is
     /// stored, that one stays in effect. Otherwise the node is declared dead.
-    pub(super) fn reject_record(self: &Arc<Self>, record: &NodeRecord, error: &CertificateError) {
+    pub(crate) fn reject_record(self: &Arc<Self>, record: &NodeRecord, error: &CertificateError) {
         let has_earlier = self.cluster.mark_rejected(record);
         if !has_earlier {
             self.declare_dead(record, error);

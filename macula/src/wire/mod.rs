@@ -14,8 +14,6 @@
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
-#[cfg(feature = "fuzzing")]
-pub(crate) mod fleet_fuzz;
 pub(crate) mod fleet_message;
 mod frame;
 mod handshake;

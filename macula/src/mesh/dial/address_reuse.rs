@@ -27,7 +27,7 @@ const ANNOUNCEMENT_TIMEOUT: Duration = Duration::from_millis(250);
 
 impl Dialler {
     /// Checks the connected peers that have the address of a new member.
-    pub(in crate::mesh) fn check_predecessors(self: &Arc<Self>, member: &Member) {
+    pub(crate) fn check_predecessors(self: &Arc<Self>, member: &Member) {
         let has_addr =
             |it: &&Arc<Channel>| it.link.peer.addr == member.addr && it.link.peer.id != member.id;
         let channels = Vec::from_iter(self.connections.pool().channels().filter(has_addr).cloned());
@@ -73,7 +73,7 @@ impl Dialler {
 
     /// Connects to the members if one of them has this node's address, so that they stop calling
     /// that member before gossip would tell them.
-    pub(in crate::mesh) async fn announce_replacement(self: &Arc<Self>) {
+    pub(crate) async fn announce_replacement(self: &Arc<Self>) {
         let addr = self.local.me().addr;
         let (predecessors, other_members): (Vec<Member>, Vec<_>) =
             self.cluster.state().members().values().partition(|member| member.addr == addr);

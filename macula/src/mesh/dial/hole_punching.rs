@@ -15,13 +15,13 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::Dialler;
 use crate::identity::NodeId;
-use crate::mesh::reach::source_ip_for;
+use crate::mesh::base::reach::source_ip_for;
 use crate::rpc::channel::Channel;
 use crate::transport::relay::node_addr::NodeIdPrefix;
 use crate::transport::tunnel::is_tunnel;
 
 /// The first byte of a datagram with a node's candidate addresses.
-pub(in crate::mesh) const CANDIDATES: u8 = 2;
+pub(crate) const CANDIDATES: u8 = 2;
 /// Maximum number of candidate addresses per node.
 const MAX_CANDIDATES: usize = 8;
 /// The probe rounds of one attempt, and the delay after each round: ten fast rounds, then slower
@@ -39,7 +39,7 @@ const MAX_BACKOFF: Duration = Duration::from_secs(300);
 
 impl Dialler {
     /// Searches for a direct path until one is found or the relayed connection closes.
-    pub(in crate::mesh) fn seek_direct_path(self: &Arc<Self>, channel: &Arc<Channel>) {
+    pub(crate) fn seek_direct_path(self: &Arc<Self>, channel: &Arc<Channel>) {
         let Some(socket) = self.local.endpoint.relays.clone() else { return };
         let this = Arc::clone(self);
         let channel = Arc::clone(channel);
@@ -99,7 +99,7 @@ impl Dialler {
     }
 
     /// Probes a peer's candidates, and replies with this node's candidates if requested.
-    pub(in crate::mesh) fn on_candidates(&self, channel: &Channel, encoded: &[u8]) {
+    pub(crate) fn on_candidates(&self, channel: &Channel, encoded: &[u8]) {
         let Some(socket) = &self.local.endpoint.relays else { return };
         let Ok((wants_reply, candidates)) =
             postcard::from_bytes::<(bool, Vec<SocketAddr>)>(encoded)

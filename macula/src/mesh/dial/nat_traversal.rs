@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{Dialler, await_dial};
 use crate::identity::NodeId;
-use crate::mesh::reach::relays_of;
+use crate::mesh::base::reach::relays_of;
 use crate::rpc::channel::Channel;
 use crate::transport::DialError;
 use crate::transport::relay::node_addr::NodeIdPrefix;
@@ -34,7 +34,7 @@ impl Dialler {
     /// Connects to the node at this address if it belongs to the realm. If `expected` is set, only
     /// that node is accepted, and it is also dialled through relays if it does not respond
     /// promptly.
-    pub(in crate::mesh) async fn dial(
+    pub(crate) async fn dial(
         self: &Arc<Self>,
         addr: SocketAddr,
         expected: Option<NodeId>,
@@ -127,7 +127,7 @@ impl Dialler {
 
     /// Whether relays may be the only path to `node`: its record lists some, or UDP is blocked
     /// here.
-    pub(in crate::mesh) fn has_relays(&self, node: &NodeId) -> bool {
+    pub(crate) fn has_relays(&self, node: &NodeId) -> bool {
         self.local.endpoint.relays.is_some() && self.reach.has_relayed_nodes() && {
             let view = self.cluster.view();
             let record = view.node(node).and_then(|node| node.record.as_deref());
@@ -263,13 +263,13 @@ impl Dialler {
 
     /// Whether a relay is worth dialling. False for a relay without a TCP port while this node
     /// needs TCP.
-    pub(in crate::mesh) fn may_reach_relay(&self, relay: &NodeId) -> bool {
+    pub(crate) fn may_reach_relay(&self, relay: &NodeId) -> bool {
         !self.reach.uses_tcp() || self.tcp_port(relay).is_some() || self.answers_over_udp(relay)
     }
 
     /// Returns a channel on which a relay forwards packets. A channel that the relay dialled
     /// through another relay does not qualify.
-    pub(in crate::mesh) async fn channel_to_relay(
+    pub(crate) async fn channel_to_relay(
         self: &Arc<Self>,
         relay: NodeId,
         addr: SocketAddr,
@@ -288,7 +288,7 @@ impl Dialler {
 }
 
 /// Rendezvous hash of a relay and its user, which spreads load across relays.
-pub(in crate::mesh) fn rendezvous_hash(relay: &NodeId, user: NodeIdPrefix) -> [u8; 32] {
+pub(crate) fn rendezvous_hash(relay: &NodeId, user: NodeIdPrefix) -> [u8; 32] {
     let user = user.addr().ip().to_string();
     *blake3::hash(&[relay.as_bytes().as_slice(), user.as_bytes()].concat()).as_bytes()
 }

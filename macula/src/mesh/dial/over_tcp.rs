@@ -19,8 +19,8 @@ use tokio::time::{sleep, timeout};
 use super::{Dialler, await_dial};
 use crate::identity::NodeId;
 use crate::incidents::IncidentKind;
-use crate::mesh::reach::{needs_relay, source_ip_for};
-use crate::mesh::tasks::LAST_PACKETS_TIMEOUT;
+use crate::mesh::base::reach::{needs_relay, source_ip_for};
+use crate::mesh::base::tasks::LAST_PACKETS_TIMEOUT;
 use crate::rpc::channel::Channel;
 use crate::text::Safe;
 use crate::transport::DialError;
@@ -55,7 +55,7 @@ impl Dialler {
     /// Returns the TCP ports to try in case a seed is a relay: the HTTPS port and the seed's port.
     /// Empty if a relay is reachable over UDP. `name` is the seed's host name, and `addr` is `None`
     /// if the name did not resolve.
-    pub(in crate::mesh) fn seed_targets(
+    pub(crate) fn seed_targets(
         &self,
         name: Option<&str>,
         addr: Option<SocketAddr>,
@@ -125,7 +125,7 @@ impl Dialler {
     /// TCP targets.
     ///
     /// The slower handshake is completed in the background, since the peer may already prefer that connection.
-    pub(in crate::mesh) async fn dial_udp_or_tcp(
+    pub(crate) async fn dial_udp_or_tcp(
         self: &Arc<Self>,
         (addr, mut udp): (SocketAddr, BoxFuture<'static, DialResult>),
         targets: &[TunnelTarget],
@@ -213,7 +213,7 @@ impl Dialler {
     }
 
     /// Connects through a tunnel to one of the targets, or returns why each target failed.
-    pub(in crate::mesh) async fn dial_tcp(
+    pub(crate) async fn dial_tcp(
         self: &Arc<Self>,
         targets: &[TunnelTarget],
         expected: Option<NodeId>,
@@ -272,7 +272,7 @@ impl Dialler {
     }
 
     /// Accepts the tunnels of other nodes, as long as this node runs.
-    pub(in crate::mesh) async fn accept_tunnels(self: Arc<Self>, mut listener: TunnelListener) {
+    pub(crate) async fn accept_tunnels(self: Arc<Self>, mut listener: TunnelListener) {
         loop {
             match listener.accept().await {
                 Ok(serve) => self.spawn_tunnel(serve),
@@ -293,7 +293,7 @@ impl Dialler {
     }
 
     /// Logs and records the failures of proxies while the node runs.
-    pub(in crate::mesh) async fn report_proxy_failures(self: Arc<Self>) {
+    pub(crate) async fn report_proxy_failures(self: Arc<Self>) {
         let Some(socket) = self.dialling_socket() else { return };
         let mut failures = socket.proxy_failure.subscribe();
         loop {
@@ -319,7 +319,7 @@ impl Dialler {
     }
 
     /// Updates whether this node uses TCP, after a connection has opened or closed.
-    pub(in crate::mesh) fn update_uses_tcp(&self, changed: &Channel) {
+    pub(crate) fn update_uses_tcp(&self, changed: &Channel) {
         if self.dialling_socket().is_none() || !changed.link.is_tunnelled && !self.reach.uses_tcp()
         {
             return;
@@ -341,7 +341,7 @@ impl Dialler {
     }
 
     /// Retries UDP until the tunnelled connection is replaced or closes.
-    pub(in crate::mesh) fn return_to_udp(self: &Arc<Self>, channel: &Arc<Channel>) {
+    pub(crate) fn return_to_udp(self: &Arc<Self>, channel: &Arc<Channel>) {
         let this = Arc::clone(self);
         let closed = channel.link.closed.clone();
         let peer = channel.link.peer;
@@ -366,7 +366,7 @@ impl Dialler {
     /// If the next packet on this channel is not acknowledged, pings this node's relays, and the
     /// peer and other relays if they have a TCP port. This lets a node without calls detect that UDP
     /// is blocked, or that its relay has crashed, before its peers declare it dead.
-    pub(in crate::mesh) fn expect_acknowledgement(self: &Arc<Self>, channel: &Channel) {
+    pub(crate) fn expect_acknowledgement(self: &Arc<Self>, channel: &Channel) {
         let uses_relays = self.reach.has_tcp_ports() || needs_relay(&self.local.me());
         if !uses_relays || self.dialling_socket().is_none() {
             return;

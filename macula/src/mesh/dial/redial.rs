@@ -16,9 +16,9 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::Dialler;
 use crate::identity::{Member, NodeId};
-use crate::mesh::connections::pool::SIMULTANEOUS_DIAL_WINDOW;
-use crate::mesh::reach::needs_relay;
-use crate::mesh::reach::routes::MAX_ROUTE_LOOKUPS;
+use crate::mesh::base::connections::pool::SIMULTANEOUS_DIAL_WINDOW;
+use crate::mesh::base::reach::needs_relay;
+use crate::mesh::base::reach::routes::MAX_ROUTE_LOOKUPS;
 use crate::rpc::channel::Channel;
 use crate::transport::DialError;
 use crate::transport::relay::node_addr::NodeIdPrefix;
@@ -37,7 +37,7 @@ const ADVERTISED_ADDR_DIAL_ATTEMPTS: usize = 3;
 impl Dialler {
     /// Redials a peer that is unresponsive on its connection. Does nothing if that was
     /// just done.
-    pub(in crate::mesh) fn redial_unresponsive(self: &Arc<Self>, unresponsive: &Arc<Channel>) {
+    pub(crate) fn redial_unresponsive(self: &Arc<Self>, unresponsive: &Arc<Channel>) {
         let peer = self.connections.peer_identity(unresponsive);
         // The address for a dial that may take another path: a TCP tunnel to a peer that is a
         // relay, or the relays of the peer. New calls wait for such a dial.
@@ -171,7 +171,7 @@ impl Dialler {
 
     /// Announces a change of the machine's address, and then redials the connected peers, because
     /// only the dialling end of a QUIC connection can migrate. Must be called periodically.
-    pub(in crate::mesh) async fn handle_local_addr_change(self: &Arc<Self>) {
+    pub(crate) async fn handle_local_addr_change(self: &Arc<Self>) {
         let local_ip = self.local.me().addr.ip();
         let members: Vec<_> = {
             let state = self.cluster.state();
@@ -197,6 +197,6 @@ pub(super) async fn has_recovered(channel: &Channel, round_trip: Duration) -> bo
 }
 
 /// Whether the peer answers a new ping in time.
-pub(in crate::mesh) async fn answers_within(channel: &Channel, max_wait: Duration) -> bool {
+pub(crate) async fn answers_within(channel: &Channel, max_wait: Duration) -> bool {
     timeout(max_wait, channel.link.answers_ping()).await == Ok(true)
 }

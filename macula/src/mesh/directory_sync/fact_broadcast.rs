@@ -92,7 +92,7 @@ impl Mesh {
 }
 
 impl DirectorySync {
-    pub(in crate::mesh) fn on_broadcast(&self, bytes: &[u8]) {
+    pub(crate) fn on_broadcast(&self, bytes: &[u8]) {
         match decode_broadcast(bytes) {
             Ok(entries) => {
                 self.cluster.state().broadcasts_mut().merge(entries, Instant::now().into_std())
@@ -106,7 +106,7 @@ impl DirectorySync {
     }
 
     /// Sends all known broadcast facts to a hidden node. They are datagrams, as between members.
-    pub(in crate::mesh) fn send_broadcasts(&self, link: &PeerLink) {
+    pub(crate) fn send_broadcasts(&self, link: &PeerLink) {
         let now = Instant::now().into_std();
         let all =
             self.cluster.state().broadcasts_mut().batch(MAX_POLLED_BYTES, now, &mut rand::rng());

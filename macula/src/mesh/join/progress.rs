@@ -21,7 +21,7 @@ use crate::join::isolation::Isolation;
 use crate::join::local_peers::LocalDiscovery;
 use crate::join::provisional::PROVISIONAL_TIMEOUT;
 use crate::join::seed_census::{PeerMark, SeedCensus};
-use crate::mesh::join_status::JoinStage;
+use crate::mesh::base::join_status::JoinStage;
 
 const DEFAULT_BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(10);
 

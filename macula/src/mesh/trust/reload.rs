@@ -16,7 +16,7 @@ use crate::error::StartError;
 use crate::identity::cookie::default_config_dir;
 use crate::identity::{NodeId, Realm};
 use crate::incidents::IncidentKind;
-use crate::mesh::builder::{KeySource, MeshBuilder};
+use crate::mesh::settings::{KeySource, MeshBuilder};
 use crate::text::Safe;
 use crate::trust::access::AccessPolicy;
 use crate::trust::folder::CertFolder;
@@ -36,7 +36,7 @@ const DEBOUNCE: Duration = Duration::from_millis(500);
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 
 /// What a node has read at startup, before it has its key.
-pub(in crate::mesh) struct LoadedTrust {
+pub(crate) struct LoadedTrust {
     files: WatchedFiles,
     cookies: Vec<Realm>,
     certs: Option<CertFolder>,
@@ -45,14 +45,14 @@ pub(in crate::mesh) struct LoadedTrust {
 }
 
 /// The sources of a running node, and the hash of their files before they were last read.
-pub(in crate::mesh) struct WatchedFiles {
+pub(crate) struct WatchedFiles {
     sources: Arc<TrustSources>,
     hash: blake3::Hash,
 }
 
 impl LoadedTrust {
     /// Reads the files, and hides the node if it is a leaf.
-    pub(in crate::mesh) fn read(builder: &mut MeshBuilder) -> Result<Self, StartError> {
+    pub(crate) fn read(builder: &mut MeshBuilder) -> Result<Self, StartError> {
         let sources = resolve_sources(builder)?;
         let hash = sources.files_hash();
         let mut cookies = sources.read_cookies()?;
@@ -101,7 +101,7 @@ impl LoadedTrust {
         })
     }
 
-    pub(in crate::mesh) fn into_store(
+    pub(crate) fn into_store(
         self,
         node: NodeId,
         builder: &MeshBuilder,
@@ -182,7 +182,7 @@ struct Reloaded {
 
 impl TrustEnforcer {
     /// Spawns the tasks that follow the files, and that enforce their changes.
-    pub(in crate::mesh) fn start_trust_tasks(self: &Arc<Self>, files: WatchedFiles) {
+    pub(crate) fn start_trust_tasks(self: &Arc<Self>, files: WatchedFiles) {
         let has_files = !files.sources.files().is_empty();
         let has_certs = self.local.trust.policy.load().certs.is_some();
         if has_certs {

@@ -5,7 +5,7 @@ use crate::membership::Member;
 
 /// Checks that each node considers exactly the other running nodes alive, under their current
 /// identities.
-pub(in super::super) fn views_are<'a>(
+pub(crate) fn views_are<'a>(
     running: impl Iterator<Item = (Member, &'a BTreeMap<NodeId, Member>)> + Clone,
 ) -> Result<(), String> {
     let all: BTreeSet<_> = running.clone().map(|(me, _)| (me.id, me.generation)).collect();

@@ -7,16 +7,16 @@ use crate::identity::NodeId;
 
 /// All records that their owners have signed.
 #[derive(Debug, Default)]
-pub(in super::super) struct SignedRecords(BTreeSet<Bytes>);
+pub(crate) struct SignedRecords(BTreeSet<Bytes>);
 
 impl SignedRecords {
     /// Adds a record that its owner has signed.
-    pub(in super::super) fn signed(&mut self, sealed: &SignedRecord) {
+    pub(crate) fn signed(&mut self, sealed: &SignedRecord) {
         self.0.insert(sealed.bytes().clone());
     }
 
     /// Checks that a record accepted by a replica was really signed by its owner.
-    pub(in super::super) fn check(&self, sealed: &SignedRecord) -> Result<(), String> {
+    pub(crate) fn check(&self, sealed: &SignedRecord) -> Result<(), String> {
         if self.0.contains(sealed.bytes()) {
             return Ok(());
         }
@@ -27,11 +27,11 @@ impl SignedRecords {
 /// One replica's version history of each record. Versions never decrease. A removed record
 /// reappears only if it is newer, or if its node is a member again.
 #[derive(Debug, Default)]
-pub(in super::super) struct Stamps(BTreeMap<NodeId, ((u64, u64), bool)>);
+pub(crate) struct Stamps(BTreeMap<NodeId, ((u64, u64), bool)>);
 
 impl Stamps {
     /// Checks that the version of a record stored in the replica has not regressed.
-    pub(in super::super) fn has(&mut self, sealed: &SignedRecord) -> Result<(), String> {
+    pub(crate) fn has(&mut self, sealed: &SignedRecord) -> Result<(), String> {
         let (node, stamp) = (sealed.record().node, sealed.record().full_version());
         let before = self.0.insert(node, (stamp, false));
         match before {
@@ -43,14 +43,14 @@ impl Stamps {
     }
 
     /// Records that the replica has removed this node's record.
-    pub(in super::super) fn removed(&mut self, node: &NodeId) {
+    pub(crate) fn removed(&mut self, node: &NodeId) {
         if let Some((_, removed)) = self.0.get_mut(node) {
             *removed = true;
         }
     }
 
     /// Records that the node is a member again, so that its old record may return.
-    pub(in super::super) fn readmit(&mut self, node: &NodeId) {
+    pub(crate) fn readmit(&mut self, node: &NodeId) {
         if self.0.get(node).is_some_and(|(_, removed)| *removed) {
             self.0.remove(node);
         }

@@ -1,7 +1,7 @@
 use crate::limits;
 
 /// Checks that a packet fits into a datagram, together with the byte that identifies its content.
-pub(in super::super) fn fits(packet: &[u8]) -> Result<(), String> {
+pub(crate) fn fits(packet: &[u8]) -> Result<(), String> {
     if packet.len() < limits::MAX_DATAGRAM_BYTES {
         return Ok(());
     }

@@ -6,16 +6,13 @@ use crate::membership::Member;
 /// The highest generation of a node that an observer has seen, and whether that generation has
 /// ended.
 #[derive(Clone, Copy, Debug)]
-pub(in super::super) struct Highest {
+pub(crate) struct Highest {
     generation: u64,
     over: bool,
 }
 
 /// Checks that a generation never reappears in a node's view once it is dead or superseded there.
-pub(in super::super) fn rises(
-    seen: &mut BTreeMap<NodeId, Highest>,
-    up: &Member,
-) -> Result<(), String> {
+pub(crate) fn rises(seen: &mut BTreeMap<NodeId, Highest>, up: &Member) -> Result<(), String> {
     let generation = up.generation;
     let before = seen.insert(up.id, Highest { generation, over: false });
     match before {
@@ -29,7 +26,7 @@ pub(in super::super) fn rises(
 }
 
 /// Records that a generation is dead in a node's view.
-pub(in super::super) fn mark_dead(seen: &mut BTreeMap<NodeId, Highest>, down: &Member) {
+pub(crate) fn mark_dead(seen: &mut BTreeMap<NodeId, Highest>, down: &Member) {
     let generation = down.generation;
     seen.insert(down.id, Highest { generation, over: true });
 }

@@ -4,7 +4,7 @@ use crate::identity::NodeId;
 use crate::membership::{Member, MembershipMachine};
 
 /// Checks that the published view and the membership machine agree on the live nodes.
-pub(in super::super) fn views_agree<'a>(
+pub(crate) fn views_agree<'a>(
     nodes: impl Iterator<Item = (&'a MembershipMachine, &'a BTreeMap<NodeId, Member>)>,
 ) -> Result<(), String> {
     for (machine, alive) in nodes {

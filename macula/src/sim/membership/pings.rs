@@ -6,7 +6,7 @@ use rand::Rng;
 use super::cluster::{Cluster, Event};
 use super::node::index_of;
 use crate::membership::{Member, MembershipInput, PingTimeouts};
-use crate::mesh::verify::PING_INTERVAL;
+use crate::mesh::gossip::verify::PING_INTERVAL;
 use crate::sim::world::Time;
 
 /// An upper bound on the size of a ping or its answer.

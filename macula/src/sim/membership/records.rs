@@ -10,7 +10,7 @@ use super::node::{id_of, index_of};
 use crate::identity::NodeId;
 use crate::membership::{Member, MembershipInput, PingTimeouts, RecordVersionHint};
 use crate::mesh::directory_sync::{MAX_SMALL_DIRECTORY_NODES, MISSED_GOSSIP_DELAY};
-use crate::mesh::verify::RECORD_TIMEOUT;
+use crate::mesh::gossip::verify::RECORD_TIMEOUT;
 use crate::sim::world::{SECOND, Time};
 
 /// A claim about a generation of a node. `from` is its sender, or `None` for a suspicion raised by
