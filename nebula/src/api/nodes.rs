@@ -22,9 +22,7 @@ pub use nebula_schema::SchemaDefinitions;
 
 pub use crate::bootstrap::roles::Roles;
 pub use crate::cluster::gauge::{Gauge, GaugeError};
-pub use crate::cluster::instances::{
-    DiscoveryWatch, InstanceMethod, MissingServices, ServiceInstance,
-};
+pub use crate::serve::discovery::{DiscoveryWatch, InstanceMethod, MissingServices, ServiceInstance};
 pub use crate::cluster::logic::gauges::GaugeValues;
 pub use crate::cluster::routing::{Routing, ShareError};
 pub use crate::cluster::{

@@ -3,11 +3,6 @@
 pub(crate) mod builder;
 mod declared_files;
 mod features;
-#[cfg(feature = "metrics")]
-mod gauges;
-#[cfg(feature = "metrics")]
-mod method_metrics;
-mod monitor;
 pub(crate) mod roles;
 pub(crate) mod serve;
 mod shutdown;

@@ -7,7 +7,6 @@
 pub(crate) mod callers;
 mod cgroup;
 pub(crate) mod gauge;
-pub(crate) mod instances;
 pub(crate) mod live;
 pub(crate) mod logic;
 pub(crate) mod peer_topologies;
@@ -15,6 +14,7 @@ pub(crate) mod routes;
 pub(crate) mod routing;
 pub(crate) mod sample;
 pub(crate) mod topology_cell;
+pub(crate) mod departures;
 
 pub(crate) use macula_selector::short_name;
 pub use macula_selector::topology::TopologyError;

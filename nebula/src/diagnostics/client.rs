@@ -13,7 +13,7 @@ use macula::identity::NodeId;
 use tokio::time::{Instant, timeout_at};
 
 use super::contract::NodeDiagnosticsClient;
-use super::drain;
+use crate::node::drain;
 use super::service;
 use crate::call::client::route_view::RouteView;
 use crate::call::error::CallError;

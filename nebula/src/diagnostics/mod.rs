@@ -22,19 +22,16 @@
 mod calls;
 pub(crate) mod client;
 pub(crate) mod contract;
-mod departure_sync;
-mod departures_file;
-mod drain;
-mod exclusion;
 mod hub;
 mod node;
 pub(crate) mod quorums;
-mod recorder;
 #[doc(hidden)]
 pub mod recording;
 mod roster;
 mod service;
 mod snapshot;
+pub(crate) mod metrics;
+pub(crate) mod monitor;
 
 pub use macula::{Incident, IncidentCause, IncidentKind};
 
@@ -54,6 +51,6 @@ pub use crate::observe::report::{WorkCounts, WorkKind, WorkReport, WorkSample, W
 pub use crate::observe::rules::WorkCondition;
 #[doc(hidden)]
 pub use quorums::machine_with_majority;
-pub(crate) use recorder::HistoryRecorder;
+pub(crate) use crate::cluster::departures::recorder::HistoryRecorder;
 pub use roster::{MemberState, ServiceRoster};
 pub(crate) use service::{DiagnosticsService, NodeCell};

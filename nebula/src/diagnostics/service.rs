@@ -17,7 +17,7 @@ use nebula_util::collect::CollectMap as _;
 
 use super::calls::{outgoing_calls, route_view, served_calls, unreachable_peers};
 use super::contract::{NodeDiagnostics, NodeDiagnosticsClient};
-use super::drain::{drain, exported_services, resume};
+use crate::node::drain::{drain, exported_services, resume};
 use super::hub;
 use crate::call::client::route_view::RouteView;
 use crate::cluster::logic::departures::Departure;

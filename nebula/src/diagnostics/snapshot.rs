@@ -11,7 +11,7 @@ use macula::identity::NodeId;
 use nebula_util::discard::Discard as _;
 use tokio::time::{Instant, timeout_at};
 
-use super::departure_sync::fetch;
+use crate::cluster::departures::sync::fetch;
 use crate::cluster::Nodes;
 use crate::cluster::logic::snapshot::NodeRef;
 use crate::contract::info::limits::TIMEOUT_MAX;

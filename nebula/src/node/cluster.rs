@@ -13,7 +13,7 @@ use crate::call::client::raw::RawCall;
 #[cfg(feature = "json")]
 use crate::call::error::CallError;
 use crate::call::plan::calling_node::in_runtime;
-use crate::cluster::instances::{DiscoveryChanges, DiscoveryWatch, ServiceInstance};
+use crate::serve::discovery::{DiscoveryChanges, DiscoveryWatch, ServiceInstance};
 use crate::cluster::logic::conflict::{TopologyConflict, conflicts};
 use crate::cluster::logic::snapshot::NodeRef;
 #[cfg(feature = "json")]

@@ -12,6 +12,8 @@ pub(crate) mod signals;
 #[cfg_attr(not(feature = "full"), allow(unreachable_pub))]
 pub(crate) mod support;
 mod wait;
+pub(crate) mod drain;
+pub(crate) mod exclusion;
 
 use std::collections::BTreeSet;
 use std::fmt;

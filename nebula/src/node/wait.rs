@@ -9,7 +9,7 @@ use macula::text::Safe;
 use tokio::time::{Instant, timeout_at};
 
 use crate::call::plan::calling_node::in_runtime;
-use crate::cluster::instances::{DiscoveryChanges, MissingServices};
+use crate::serve::discovery::{DiscoveryChanges, MissingServices};
 use crate::contract::error::{Error, Result};
 use crate::contract::info::limits::TIMEOUT_MAX;
 use crate::node::Node;

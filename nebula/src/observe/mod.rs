@@ -17,8 +17,6 @@ pub(crate) mod calls;
 pub(crate) mod guard;
 pub(crate) mod logic;
 pub(crate) mod meter;
-#[cfg(feature = "metrics")]
-pub(crate) mod metrics;
 pub(crate) mod report;
 pub(crate) mod rules;
 pub(crate) mod running;

@@ -24,3 +24,4 @@ mod span;
 pub(crate) mod stream_stop;
 pub(crate) mod supervisor;
 pub(crate) mod unfinished;
+pub(crate) mod discovery;

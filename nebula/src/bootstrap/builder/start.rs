@@ -31,7 +31,7 @@ use super::NodeBuilder;
 use super::settings::{check, check_leftovers, must_be_client_only};
 use crate::bootstrap::declared_files::DeclaredFiles;
 use crate::bootstrap::features::install;
-use crate::bootstrap::monitor::NodeMonitor;
+use crate::diagnostics::monitor::NodeMonitor;
 use crate::call::background::BackgroundCalls;
 use crate::call::plan::calling_node::{CallingNode, NodeCallDefaults};
 use crate::call::plan::history::MethodHistories;

@@ -14,7 +14,7 @@ use crate::call::plan::tracked::TrackedAttempt;
 use crate::call::reply::NodeRef;
 use crate::call::routing::health::Ticket;
 use crate::call::routing::router::Router;
-use crate::cluster::instances::ServiceInstance;
+use crate::serve::discovery::ServiceInstance;
 use crate::node::Node;
 
 /// What a publisher knows of the health of one group's workers.

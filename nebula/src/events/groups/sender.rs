@@ -17,7 +17,7 @@ use crate::call::error::CallError;
 use crate::call::error::attempt::Executed;
 use crate::call::plan::tracked::TrackedAttempt;
 use crate::call::routing::outcome::Outcome as AttemptOutcome;
-use crate::cluster::instances::ServiceInstance;
+use crate::serve::discovery::ServiceInstance;
 use crate::contract::wire_keys::{
     CLUSTER_HEADER, CONCURRENCY_METADATA, FROM_LEAVES_METADATA, IDEMPOTENT_METADATA, LEAF_HEADER,
     ORIGIN_HEADER, QUEUED_HEADER, TRACEPARENT_HEADER,

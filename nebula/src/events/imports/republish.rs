@@ -21,7 +21,7 @@ use tokio::time::{Instant, timeout_at};
 use super::logic::opaque_event::OpaqueEvent;
 use super::logic::positions::Import;
 use super::opaque::OpaqueEvents;
-use crate::cluster::instances::ServiceInstance;
+use crate::serve::discovery::ServiceInstance;
 use crate::events::contract::EventWorkerClient;
 use crate::events::error::PublishError;
 use crate::events::groups::sender::dispatch_to_workers;

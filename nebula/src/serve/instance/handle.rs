@@ -16,7 +16,7 @@ use toml::Table;
 
 use super::retire::Requester;
 use super::{Instance, ServiceError};
-use crate::cluster::instances::ServiceInstance;
+use crate::serve::discovery::ServiceInstance;
 use crate::serve::plugin::Plugin;
 use crate::serve::plugin::host::Extensions;
 

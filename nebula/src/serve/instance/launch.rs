@@ -25,7 +25,7 @@ use tokio::runtime::Handle;
 
 use super::builder::{ImplementationSource, Service};
 use super::{Instance, PluginSet, ServiceError, ServiceHandle};
-use crate::cluster::instances::ServiceInstance;
+use crate::serve::discovery::ServiceInstance;
 use crate::cluster::is_version;
 use crate::serve::plugin::order::resolve;
 use crate::serve::remote::exported::{ExportOptions, export};

@@ -52,7 +52,7 @@ use super::plugin::{Hooks, Host, ServiceForPlugins};
 use super::served::ServedService;
 use super::serving_node::ServingNode;
 use super::slot::ServiceSlot;
-use crate::cluster::instances::ServiceInstance;
+use crate::serve::discovery::ServiceInstance;
 use crate::contract::info::{ServiceInfo, is_internal_service};
 pub use builder::Service;
 pub use error::ServiceError;

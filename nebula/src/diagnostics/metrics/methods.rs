@@ -13,7 +13,7 @@ const MAX_METHODS: usize = 2048;
 
 type MethodName = (String, String);
 
-pub(super) struct MethodMetrics {
+pub(crate) struct MethodMetrics {
     node: String,
     served: BTreeMap<MethodName, [Counter; 3]>,
     outgoing: BTreeMap<MethodName, [Counter; 3]>,
@@ -22,7 +22,7 @@ pub(super) struct MethodMetrics {
 }
 
 impl MethodMetrics {
-    pub(super) fn new(node: &str) -> Self {
+    pub(crate) fn new(node: &str) -> Self {
         describe_counter!("nebula_method_calls_total", "calls that a method has served");
         describe_counter!("nebula_outgoing_calls_total", "calls that this node has made");
         describe_gauge!("nebula_method_running", "running calls of a method");
@@ -37,7 +37,7 @@ impl MethodMetrics {
     }
 
     /// Sets the counters of served calls to these totals.
-    pub(super) fn set_served(&mut self, methods: Vec<MethodCalls>) {
+    pub(crate) fn set_served(&mut self, methods: Vec<MethodCalls>) {
         let methods = methods.into_iter().filter(|it| !is_internal_service(&it.service));
         for MethodCalls { service, method, counts, .. } in methods {
             let succeeded = counts.ended.saturating_sub(counts.failed + counts.errors);
@@ -50,7 +50,7 @@ impl MethodMetrics {
     }
 
     /// Adds outgoing calls: the successes, the method errors and the failures.
-    pub(super) fn add_outgoing(&mut self, service: &str, method: &str, outcomes: [u64; 3]) {
+    pub(crate) fn add_outgoing(&mut self, service: &str, method: &str, outcomes: [u64; 3]) {
         let name = "nebula_outgoing_calls_total";
         let method = (service.into(), method.into());
         let counters = counters(&mut self.outgoing, name, &self.node, method);
@@ -58,7 +58,7 @@ impl MethodMetrics {
     }
 
     /// Sets the running calls. Methods that are not listed have none.
-    pub(super) fn set_running(
+    pub(crate) fn set_running(
         &mut self,
         methods: &BTreeMap<(&'static str, &'static str), RunningSummary>,
     ) {

@@ -17,9 +17,9 @@ use macula::rpc::CallCounts;
 use tokio::time::Instant;
 
 #[cfg(feature = "metrics")]
-use crate::bootstrap::gauges::PeriodicNodeMetrics;
+use crate::diagnostics::metrics::gauges::PeriodicNodeMetrics;
 #[cfg(feature = "metrics")]
-use crate::bootstrap::method_metrics::MethodMetrics;
+use crate::diagnostics::metrics::methods::MethodMetrics;
 use crate::call::plan::proxy::Proxies;
 use crate::call::routing::router::Routers;
 use crate::cluster::live::ClusterObserver;
@@ -30,7 +30,7 @@ use crate::diagnostics::HistoryRecorder;
 use crate::observe::WorkLog;
 use crate::observe::logic::series::WINDOW;
 #[cfg(feature = "metrics")]
-use crate::observe::metrics::WorkMetrics;
+use crate::diagnostics::metrics::work::WorkMetrics;
 use crate::serve::admission::freshness::observe;
 use crate::serve::events::{NodeEvent, ServiceEventBus};
 use crate::serve::served::ServedService;
@@ -44,7 +44,7 @@ const TICK_TOLERANCE: Duration = Duration::from_millis(500);
 const LEAF_STALL_LIMIT: Duration = Duration::from_secs(8);
 
 /// Watches one node as long as it runs.
-pub(super) struct NodeMonitor {
+pub(crate) struct NodeMonitor {
     slots: Arc<ServiceSlots>,
     routers: Arc<Routers>,
     /// The time of the last sample.
@@ -72,7 +72,7 @@ pub(super) struct NodeMonitor {
 }
 
 impl NodeMonitor {
-    pub(super) fn new(
+    pub(crate) fn new(
         mesh: &Mesh,
         events: Arc<ServiceEventBus>,
         slots: Arc<ServiceSlots>,

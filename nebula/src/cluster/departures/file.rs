@@ -34,12 +34,12 @@ struct StoredDepartures {
 }
 
 /// The path of the departures file, given the path of the node's key file.
-pub(super) fn departures_path(key: &Path) -> PathBuf {
+pub(crate) fn departures_path(key: &Path) -> PathBuf {
     key.with_added_extension("departures")
 }
 
 /// Returns the departures with their ages as of `now`, or an empty list if the file cannot be read.
-pub(super) fn read_departures(path: &Path, now: SystemTime) -> Vec<Departure> {
+pub(crate) fn read_departures(path: &Path, now: SystemTime) -> Vec<Departure> {
     let mut bytes = Vec::new();
     let stored =
         match File::open(path).and_then(|file| file.take(MAX_BYTES).read_to_end(&mut bytes)) {
@@ -82,7 +82,7 @@ fn write_departures(path: &Path, stored: &StoredDepartures) -> io::Result<()> {
 }
 
 /// Writes the file after each change, until the sender of `changes` is dropped.
-pub(super) async fn persist_departures(
+pub(crate) async fn persist_departures(
     path: PathBuf,
     history: Arc<NodeHistory>,
     mesh: Mesh,

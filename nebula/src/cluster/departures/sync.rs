@@ -25,7 +25,7 @@ use nebula_codec::Format;
 use nebula_util::backoff::Backoff;
 use tokio::time::{Instant, timeout};
 
-use super::contract::NodeDiagnosticsClient;
+use crate::diagnostics::contract::NodeDiagnosticsClient;
 use crate::cluster::NodeInfo;
 use crate::cluster::live::LiveCluster;
 use crate::cluster::logic::departures::Departure;
@@ -50,7 +50,7 @@ const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
 /// The arguments of a method that has none: an empty CBOR map.
 const NO_ARGUMENTS: &[u8] = &[0xa0];
 
-pub(super) struct DepartureSync {
+pub(crate) struct DepartureSync {
     history: Arc<NodeHistory>,
     live: Arc<LiveCluster>,
     /// Whether the first fetch has started, or is not needed.
@@ -64,18 +64,18 @@ pub(super) struct DepartureSync {
 }
 
 impl DepartureSync {
-    pub(super) fn new(history: Arc<NodeHistory>, live: Arc<LiveCluster>) -> Self {
+    pub(crate) fn new(history: Arc<NodeHistory>, live: Arc<LiveCluster>) -> Self {
         Self { history, live, has_started: false, agreements: 0, mismatch_since: None, attempts: 0 }
     }
 
     /// The digest of the local table, truncated to fit into a sample. Only an empty table has 0.
-    pub(super) fn digest(&self) -> u16 {
+    pub(crate) fn digest(&self) -> u16 {
         let digest = self.live.departures.lock().digest();
         if digest == 0 { 0 } else { ((digest >> 48) as u16).max(1) }
     }
 
     /// Call with each snapshot. Starts the first fetch, once a roster needs it and the peers are known.
-    pub(super) fn fetch_once(&mut self, mesh: &Mesh) {
+    pub(crate) fn fetch_once(&mut self, mesh: &Mesh) {
         if !self.has_started && self.live.has_synced(mesh) {
             self.start_initial_fetch(mesh);
         }
@@ -126,7 +126,7 @@ impl DepartureSync {
 
     /// Call every second. Merges the table of a peer whose digest differs, since the peer may have
     /// been running while this node was down.
-    pub(super) fn repair(&mut self, mesh: &Mesh) {
+    pub(crate) fn repair(&mut self, mesh: &Mesh) {
         // `fetch_once` waits for the records of all members, one of which may never arrive.
         self.start_initial_fetch(mesh);
         if mesh.is_hidden() && !self.has_started {
@@ -223,7 +223,7 @@ fn check_fetch(result: Result<(), String>) -> bool {
 
 /// Calls a method of the diagnostics service directly on the mesh, so that the application's
 /// interceptors do not see it.
-pub(super) async fn fetch<T: Wire>(mesh: &Mesh, peer: NodeId, method: &str) -> Result<T, String> {
+pub(crate) async fn fetch<T: Wire>(mesh: &Mesh, peer: NodeId, method: &str) -> Result<T, String> {
     let mut methods = <NodeDiagnosticsClient as Service>::INFO.methods().iter();
     let info = methods.find(|info| info.method_name() == method).ok_or("unknown method")?;
 

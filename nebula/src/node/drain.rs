@@ -20,7 +20,7 @@ const RESUME_REASON: &str = "an operator has resumed the node";
 
 /// Withdraws the services and waits for their calls. Returns the services that are still busy after
 /// `drain_timeout`.
-pub(super) async fn drain(node: &Node, drain_timeout: Duration) -> Vec<String> {
+pub(crate) async fn drain(node: &Node, drain_timeout: Duration) -> Vec<String> {
     let task_node = node.clone();
     SpawnOnDrop::new(node.runtime(), async move { drain_services(&task_node, drain_timeout).await })
         .await
@@ -70,7 +70,7 @@ async fn drain_services(node: &Node, drain_timeout: Duration) -> Vec<String> {
 }
 
 /// Restores the services that [`drain`] withdrew. Returns the errors.
-pub(super) async fn resume(node: &Node) -> Vec<String> {
+pub(crate) async fn resume(node: &Node) -> Vec<String> {
     let task_node = node.clone();
     SpawnOnDrop::new(node.runtime(), async move { resume_services(&task_node).await }).await
 }
@@ -102,7 +102,7 @@ async fn resume_services(node: &Node) -> Vec<String> {
 }
 
 /// The application's services that other nodes can call, including those that are not running.
-pub(super) fn exported_services(node: &Node) -> impl Iterator<Item = ServiceHandle> {
+pub(crate) fn exported_services(node: &Node) -> impl Iterator<Item = ServiceHandle> {
     node.local_services().into_iter().filter(|service| {
         let is_global = node.served(service.name()).is_none_or(|it| it.info().is_global());
         is_global && !is_internal_service(service.name())

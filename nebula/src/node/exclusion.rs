@@ -30,14 +30,14 @@ const GRANTED_REASON: &str = "the policy lets the node serve it again";
 
 /// Decides whether the node [is excluded](Node::is_excluded), and applies that to its services.
 #[derive(Default)]
-pub(super) struct Exclusion {
+pub(crate) struct Exclusion {
     /// While the node is excluded, the last time at which its certificate was unusable.
     last_unusable: Option<Instant>,
 }
 
 impl Exclusion {
     /// Call every second.
-    pub(super) fn update(&mut self, node: &Node) {
+    pub(crate) fn update(&mut self, node: &Node) {
         let mesh = node.mesh();
         if mesh.check_certificate().is_err() {
             self.last_unusable = Some(Instant::now());

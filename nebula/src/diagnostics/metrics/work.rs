@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use metrics::{Gauge, Label, Unit, counter, describe_counter, describe_gauge, gauge};
 use tokio::time::Instant;
 
-use super::WorkLog;
-use super::report::{WorkKind, WorkReport};
-use super::rules::WorkCondition;
+use crate::observe::WorkLog;
+use crate::observe::report::{WorkKind, WorkReport};
+use crate::observe::rules::WorkCondition;
 
 /// A gauge's name, its further label, and its value.
 type Reading = (&'static str, (&'static str, &'static str), f64);

@@ -19,10 +19,10 @@ use macula::identity::NodeId;
 use macula::{IncidentKind, Mesh};
 use tokio::sync::watch;
 
-use super::NodeCell;
-use super::departure_sync::DepartureSync;
-use super::departures_file::{departures_path, persist_departures, read_departures};
-use super::exclusion::Exclusion;
+use crate::diagnostics::NodeCell;
+use super::sync::DepartureSync;
+use super::file::{departures_path, persist_departures, read_departures};
+use crate::node::exclusion::Exclusion;
 use crate::cluster::live::LiveCluster;
 use crate::cluster::logic::departures::Departure;
 use crate::cluster::logic::departures::members::started_services;
