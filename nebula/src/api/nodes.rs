@@ -22,7 +22,6 @@ pub use nebula_schema::SchemaDefinitions;
 
 pub use crate::bootstrap::roles::Roles;
 pub use crate::cluster::gauge::{Gauge, GaugeError};
-pub use crate::serve::discovery::{DiscoveryWatch, InstanceMethod, MissingServices, ServiceInstance};
 pub use crate::cluster::logic::gauges::GaugeValues;
 pub use crate::cluster::routing::{Routing, ShareError};
 pub use crate::cluster::{
@@ -46,4 +45,7 @@ pub use crate::fleets::leaves::{LeafInfo, Leaves};
 #[cfg(feature = "fleets")]
 pub use crate::fleets::watch::LeafEvent;
 pub use crate::node::cluster::ClusterHandle;
+pub use crate::serve::discovery::{
+    DiscoveryWatch, InstanceMethod, MissingServices, ServiceInstance,
+};
 pub use crate::serve::events::{Events, NodeEvent};

@@ -85,16 +85,6 @@ impl Node {
             Ok(handle)
         })
     }
-
-    /// The service with this name on this node.
-    pub fn service(&self, name: &str) -> Option<ServiceHandle> {
-        self.server().services.get(name)
-    }
-
-    /// The services on this node, sorted by name.
-    pub fn local_services(&self) -> Vec<ServiceHandle> {
-        self.server().services.all()
-    }
 }
 
 impl Service {

@@ -9,7 +9,7 @@
 //! - The *callers* are the names and tags that handlers see in `Context::caller`.
 //! - A *roster* lists the nodes that should serve a service, including lost ones. It needs the
 //!   *departures*, a replicated table of the nodes that have left or were lost, which
-//!   `diagnostics/recorder.rs` keeps up to date.
+//!   `departures/` keeps up to date.
 //!
 //! The child modules add methods: `seen` remembers earlier records, `known` collects the inputs of
 //! a roster, and `absent` adds the lost and declared nodes to a snapshot.
@@ -41,7 +41,7 @@ use super::callers::{CallerDirectory, caller};
 use super::gauge::GaugeRegistry;
 use super::logic::conflict::{ConflictLog, conflicts};
 use super::logic::contract_conflict::ContractConflicts;
-use super::logic::departures::{Departure, DepartureTable};
+use super::logic::departures::{Departure, DepartureTable, table_time};
 use super::logic::gauges::GaugeValues;
 use super::logic::snapshot::NodeIndex;
 use super::peer_topologies::PeerTopologies;
@@ -62,6 +62,8 @@ const REFRESH_DELAY_PER_NODE: Duration = Duration::from_micros(20);
 /// The known state of the cluster.
 #[derive(Debug)]
 pub(crate) struct LiveCluster {
+    /// When the node started.
+    pub(crate) started_at: Instant,
     nodes: ArcSwap<NodeIndex>,
     gauges: GaugeRegistry,
     /// The view at the last refresh. Locked during a refresh.
@@ -108,6 +110,7 @@ impl LiveCluster {
     pub(crate) fn new() -> Self {
         let revision = watch::Sender::new(0);
         Self {
+            started_at: Instant::now(),
             topologies: PeerTopologies::new(revision.clone()),
             revision,
             joined_at: OnceLock::new(),
@@ -197,8 +200,18 @@ impl LiveCluster {
         self.revision.send_modify(|revision| *revision += 1);
     }
 
-    pub(crate) fn merge_departures(&self, departures: Vec<Departure>, now: Duration) {
-        self.departures.lock().merge(departures, now);
+    /// The current time on the clock of the table of departures.
+    pub(crate) fn table_time(&self) -> Duration {
+        table_time(self.started_at.elapsed())
+    }
+
+    /// All departures, including the expired ones, for a peer or for the file.
+    pub(crate) fn all_departures(&self) -> Vec<Departure> {
+        self.departures.lock().read_with_expired(self.table_time())
+    }
+
+    pub(crate) fn merge_departures(&self, departures: Vec<Departure>) {
+        self.departures.lock().merge(departures, self.table_time());
         self.note_change();
     }
 
@@ -355,7 +368,7 @@ pub(crate) trait ClusterObserver {
     fn schedule_sample(&mut self, mesh: &Mesh) -> Instant;
 
     /// Called with each new snapshot, and the view that it was made from.
-    fn on_refresh(&mut self, mesh: &Mesh, snapshot: (Arc<View>, Nodes));
+    fn on_refresh(&mut self, mesh: &Mesh, view: Arc<View>, nodes: Nodes);
 }
 
 /// Updates the state with each change of the mesh and shares samples of this machine, as long as
@@ -408,9 +421,9 @@ pub(crate) async fn run_refresh_loop(
             }
         }
 
-        let snapshot = live.refresh(&mesh, &callers);
+        let (view, nodes) = live.refresh(&mesh, &callers);
         live.check_contracts(&mesh, &contracts);
-        observer.on_refresh(&mesh, snapshot);
+        observer.on_refresh(&mesh, view, nodes);
 
         // A refresh takes a while in a large cluster, so bursts of changes are coalesced.
         let delay = delay_after_refresh(&mesh.view());

@@ -6,6 +6,8 @@
 
 pub(crate) mod callers;
 mod cgroup;
+pub(crate) mod departures;
+pub(crate) mod fetch;
 pub(crate) mod gauge;
 pub(crate) mod live;
 pub(crate) mod logic;
@@ -14,7 +16,6 @@ pub(crate) mod routes;
 pub(crate) mod routing;
 pub(crate) mod sample;
 pub(crate) mod topology_cell;
-pub(crate) mod departures;
 
 pub(crate) use macula_selector::short_name;
 pub use macula_selector::topology::TopologyError;

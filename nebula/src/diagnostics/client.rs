@@ -13,12 +13,12 @@ use macula::identity::NodeId;
 use tokio::time::{Instant, timeout_at};
 
 use super::contract::NodeDiagnosticsClient;
-use crate::node::drain;
 use super::service;
 use crate::call::client::route_view::RouteView;
 use crate::call::error::CallError;
 use crate::cluster::{NodeInfo, Selector};
 use crate::node::Node;
+use crate::node::drain;
 use crate::node::history::figures::PastFigures;
 use crate::node::history::{ClusterHistory, merge};
 use crate::node::report::{NodeReport, ObjectsReport};
@@ -105,7 +105,7 @@ pub(crate) async fn cluster_history(node: &Node) -> ClusterHistory {
     let mut replies: FuturesUnordered<_> =
         peers_to_query(node).into_iter().take(HISTORY_FAN_OUT).map(fetch).collect();
 
-    let mut histories = vec![node.history().local_cluster_history(node.mesh())];
+    let mut histories = vec![ClusterHistory::local(node.live(), node.mesh())];
     let mut deadline = Instant::now() + CALL_TIMEOUT;
     while let Ok(Some(reply)) = timeout_at(deadline, replies.next()).await {
         if let Ok(history) = reply {

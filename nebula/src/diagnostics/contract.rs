@@ -10,6 +10,8 @@ use macula_macros::{api, service};
 use crate::call::client::route_view::RouteView;
 use crate::cluster::logic::departures::Departure;
 use crate::contract::context::Context;
+use crate::contract::info::MethodInfo;
+use crate::contract::payload::method::Service;
 use crate::node::history::ClusterHistory;
 use crate::node::history::figures::PastFigures;
 use crate::node::report::{NodeReport, ObjectsReport, TimedEvent};
@@ -93,4 +95,10 @@ pub(crate) trait NodeDiagnostics {
     /// Returns the node's latest sample and its current gauges, each encoded as in a datagram.
     #[api(idempotent, timeout = "5s")]
     async fn facts(&self) -> Option<[Vec<u8>; 2]>;
+}
+
+/// Returns the method of this name, for a call that bypasses the client.
+pub(crate) fn method(name: &str) -> &'static MethodInfo {
+    let mut methods = <NodeDiagnosticsClient as Service>::INFO.methods().iter();
+    methods.find(|method| method.method_name() == name).expect("the contract has this method")
 }

@@ -23,6 +23,9 @@ mod calls;
 pub(crate) mod client;
 pub(crate) mod contract;
 mod hub;
+#[cfg(feature = "metrics")]
+mod metrics;
+pub(crate) mod monitor;
 mod node;
 pub(crate) mod quorums;
 #[doc(hidden)]
@@ -30,8 +33,6 @@ pub mod recording;
 mod roster;
 mod service;
 mod snapshot;
-pub(crate) mod metrics;
-pub(crate) mod monitor;
 
 pub use macula::{Incident, IncidentCause, IncidentKind};
 
@@ -51,6 +52,5 @@ pub use crate::observe::report::{WorkCounts, WorkKind, WorkReport, WorkSample, W
 pub use crate::observe::rules::WorkCondition;
 #[doc(hidden)]
 pub use quorums::machine_with_majority;
-pub(crate) use crate::cluster::departures::recorder::HistoryRecorder;
 pub use roster::{MemberState, ServiceRoster};
 pub(crate) use service::{DiagnosticsService, NodeCell};

@@ -8,29 +8,30 @@
 //! - `on_refresh`, with each new snapshot of the cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use macula::Mesh;
 use macula::directory::View;
 use macula::rpc::CallCounts;
+use macula::{IncidentKind, Mesh};
 use tokio::time::Instant;
 
 #[cfg(feature = "metrics")]
-use crate::diagnostics::metrics::gauges::PeriodicNodeMetrics;
-#[cfg(feature = "metrics")]
-use crate::diagnostics::metrics::methods::MethodMetrics;
+use super::metrics::Exporters;
+use super::service::NodeCell;
 use crate::call::plan::proxy::Proxies;
 use crate::call::routing::router::Routers;
-use crate::cluster::live::ClusterObserver;
+use crate::cluster::departures::recorder::DepartureRecorder;
+use crate::cluster::live::{ClusterObserver, LiveCluster};
 use crate::cluster::logic::contact::{Contact, STALL_LIMIT};
 use crate::cluster::{Nodes, Runtime};
 use crate::contract::info::is_internal_service;
-use crate::diagnostics::HistoryRecorder;
+use crate::node::Node;
+use crate::node::exclusion::Exclusion;
+use crate::node::history::NodeHistory;
 use crate::observe::WorkLog;
 use crate::observe::logic::series::WINDOW;
-#[cfg(feature = "metrics")]
-use crate::diagnostics::metrics::work::WorkMetrics;
 use crate::serve::admission::freshness::observe;
 use crate::serve::events::{NodeEvent, ServiceEventBus};
 use crate::serve::served::ServedService;
@@ -43,73 +44,84 @@ const TICK_TOLERANCE: Duration = Duration::from_millis(500);
 /// not count as a stall of its process.
 const LEAF_STALL_LIMIT: Duration = Duration::from_secs(8);
 
+/// The parts of a node that its monitor reads and updates.
+pub(crate) struct MonitoredParts {
+    pub(crate) node: NodeCell,
+    pub(crate) live: Arc<LiveCluster>,
+    pub(crate) history: Arc<NodeHistory>,
+    pub(crate) events: Arc<ServiceEventBus>,
+    pub(crate) slots: Arc<ServiceSlots>,
+    pub(crate) routers: Arc<Routers>,
+    pub(crate) proxies: Proxies,
+    pub(crate) work: Arc<WorkLog>,
+}
+
 /// Watches one node as long as it runs.
 pub(crate) struct NodeMonitor {
-    slots: Arc<ServiceSlots>,
-    routers: Arc<Routers>,
+    parts: MonitoredParts,
     /// The time of the last sample.
     sampled_at: Instant,
     /// The total of the calls that this node had served for other nodes at `sampled_at`.
     remote_calls: CallCounts,
-    proxies: Proxies,
     /// Whether a proxy had cached lookups at the last sample.
     has_lookups: bool,
-    work: Arc<WorkLog>,
     /// When the current window of the work log's meters began.
     window_start: Instant,
-    #[cfg(feature = "metrics")]
-    work_metrics: WorkMetrics,
     /// The services and methods that had an adaptive limit at the last sample.
     limited_methods: BTreeSet<(&'static str, &'static str)>,
-    recorder: HistoryRecorder,
-    /// Decides when [`NodeEvent::Rejoined`] is broadcast on `events`.
+    departures: DepartureRecorder,
+    exclusion: Exclusion,
+    /// Decides when [`NodeEvent::Rejoined`] is broadcast.
     contact: Contact,
-    events: Arc<ServiceEventBus>,
     #[cfg(feature = "metrics")]
-    gauges: PeriodicNodeMetrics,
-    #[cfg(feature = "metrics")]
-    methods: MethodMetrics,
+    metrics: Exporters,
 }
 
 impl NodeMonitor {
-    pub(crate) fn new(
-        mesh: &Mesh,
-        events: Arc<ServiceEventBus>,
-        slots: Arc<ServiceSlots>,
-        routers: Arc<Routers>,
-        proxies: Proxies,
-        work: Arc<WorkLog>,
-        recorder: HistoryRecorder,
-    ) -> Self {
+    pub(crate) fn new(mesh: &Mesh, key_file: Option<&Path>, parts: MonitoredParts) -> Self {
         let stall_limit = if mesh.is_via_hub() { LEAF_STALL_LIMIT } else { STALL_LIMIT };
+        let source = super::contract::method("departures");
         Self {
-            slots,
-            routers,
+            departures: DepartureRecorder::start(Arc::clone(&parts.live), mesh, key_file, source),
+            parts,
             sampled_at: Instant::now(),
             remote_calls: CallCounts::default(),
-            proxies,
             has_lookups: false,
-            work,
             window_start: Instant::now(),
-            #[cfg(feature = "metrics")]
-            work_metrics: WorkMetrics::new(mesh.name()),
             limited_methods: BTreeSet::new(),
-            recorder,
+            exclusion: Exclusion::default(),
             contact: Contact::new(mesh.id(), None, stall_limit, Instant::now()),
-            events,
             #[cfg(feature = "metrics")]
-            gauges: PeriodicNodeMetrics::new(mesh.name()),
-            #[cfg(feature = "metrics")]
-            methods: MethodMetrics::new(mesh.name()),
+            metrics: Exporters::new(mesh.name()),
+        }
+    }
+
+    /// The node, once it has started.
+    fn node(&self) -> Option<Node> {
+        self.parts.node.get()?()
+    }
+
+    /// Adds the sample to the history, and fills in the fields that it carries for other nodes.
+    fn record_sample(&mut self, mesh: &Mesh, sample: &mut Runtime) {
+        let history = &self.parts.history;
+        history.metrics.lock().add(sample, mesh.view().nodes().len(), history.started_at.elapsed());
+        sample.is_drained = history.is_drained();
+        sample.departures_digest = self.departures.digest();
+
+        if let Some(node) = self.node() {
+            self.exclusion.update(&node);
+            record_local_incidents(&node);
+            node.server().dropped_fields.record_incidents(mesh);
+            self.departures.repair(mesh);
         }
     }
 
     fn application_services(&self) -> impl Iterator<Item = Arc<ServedService>> + use<> {
-        let services = self.slots.all().into_iter();
+        let services = self.parts.slots.all().into_iter();
         services.filter(|served| !is_internal_service(served.info().service_name()))
     }
 
-    /// Adds the calls since the last sample to the recorder's totals, and their rates to `sample`.
+    /// Adds the calls since the last sample to the history's totals, and their rates to `sample`.
     ///
     /// The calls that this node has served are counted in three places, which are summed here. The
     /// mesh counts the remote calls, each method's meter counts those of them that returned an
@@ -128,7 +140,7 @@ impl NodeMonitor {
         self.remote_calls = remote;
 
         // Add their method errors. The same pass collects the running calls for the gauges.
-        let table = &self.work.calls;
+        let table = &self.parts.work.calls;
         let mut running = BTreeMap::new();
         for served in self.application_services() {
             let service = served.info().service_name();
@@ -148,19 +160,19 @@ impl NodeMonitor {
             }
         }
         #[cfg(feature = "metrics")]
-        self.methods.set_running(&running);
+        self.metrics.methods.set_running(&running);
 
         // Add the local calls. The table also has the outcomes of all outgoing calls.
         table.flush(now, |_service, _method, flushed| {
             let [_successes, _method_errors, failures] = flushed.outcomes;
-            self.recorder.count_failures(failures);
+            self.parts.history.metrics.lock().failures += failures;
             calls.add(&flushed.local);
             #[cfg(feature = "metrics")]
-            self.methods.add_outgoing(_service, _method, flushed.outcomes);
+            self.metrics.methods.add_outgoing(_service, _method, flushed.outcomes);
         });
 
         // Forget the removed services, and start the table's next window if it is due.
-        table.retain_served(|service| self.slots.served(service).is_some());
+        table.retain_served(|service| self.parts.slots.served(service).is_some());
         table.rotate(now, || mesh.served_calls());
 
         // The cast saturates.
@@ -174,17 +186,17 @@ impl NodeMonitor {
 
     /// Ticks the meters, and closes their window when it is due.
     fn advance_work(&mut self, mesh: &Mesh) {
-        self.work.meters().iter().for_each(|meter| meter.tick());
+        self.parts.work.meters().iter().for_each(|meter| meter.tick());
         if self.window_start.elapsed() < WINDOW - TICK_TOLERANCE {
             return;
         }
 
         // The mesh counts the calls, so the meters get its totals before their window closes.
         self.window_start = Instant::now();
-        for calls in self.work.calls.served_totals(mesh.served_calls()) {
+        for calls in self.parts.work.calls.served_totals(mesh.served_calls()) {
             if calls.counts.ended + calls.counts.refused > 0
                 && !is_internal_service(&calls.service)
-                && let Some(served) = self.slots.served(&calls.service)
+                && let Some(served) = self.parts.slots.served(&calls.service)
                 && let Some(method) =
                     served.info().methods().iter().find(|info| info.method_name() == calls.method)
             {
@@ -192,14 +204,15 @@ impl NodeMonitor {
             }
         }
 
-        self.recorder.count_failures(self.work.close_window(Instant::now()));
+        let failures = self.parts.work.close_window(Instant::now());
+        self.parts.history.metrics.lock().failures += failures;
 
         #[cfg(feature = "metrics")]
-        if let Some(node) = self.recorder.node() {
-            self.gauges.set_quorums(&crate::diagnostics::quorums::quorums(&node), &node.nodes());
+        if let Some(node) = self.node() {
+            self.metrics.node.set_quorums(&super::quorums::quorums(&node), &node.nodes());
         }
         #[cfg(feature = "metrics")]
-        self.work_metrics.refresh(&self.work, Instant::now());
+        self.metrics.work.refresh(&self.parts.work, Instant::now());
     }
 
     /// Logs the adaptive limits that were set or removed since the last sample.
@@ -207,7 +220,7 @@ impl NodeMonitor {
         // The methods that are still in this set after the loop have lost their limit.
         let mut previously_limited = std::mem::take(&mut self.limited_methods);
 
-        for served in self.slots.all() {
+        for served in self.parts.slots.all() {
             for info in served.info().methods() {
                 // This also expires the slowness and the limit of a method that gets no calls.
                 if !served.is_congested(info.position()) {
@@ -242,28 +255,32 @@ impl ClusterObserver for NodeMonitor {
         // Only the mesh counts calls of internal services, and only the services count local calls.
         let load: usize = self.application_services().map(|served| served.load()).sum();
         sample.in_flight = sample.in_flight.max(u32::try_from(load).unwrap_or(u32::MAX));
-        let queued: usize = self.slots.all().iter().map(|served| served.queued()).sum();
+        let queued: usize = self.parts.slots.all().iter().map(|served| served.queued()).sum();
         sample.queued = u32::try_from(queued).unwrap_or(u32::MAX);
 
         let links = |transport| u8::try_from(mesh.connections_on(transport)).unwrap_or(u8::MAX);
         sample.tcp_links = links(macula::Transport::Tcp);
         sample.unix_links = links(macula::Transport::Unix);
 
-        self.recorder.add_sample(mesh, sample);
+        self.record_sample(mesh, sample);
         self.log_limits();
 
         // Routers keep their statistics for the nodes that are in the view or behind a proxy.
         let view = mesh.view();
         // `expire` evicts old lookups, and returns the providers to remember if any lookup is left.
-        let proxied = Vec::from_iter(self.proxies.iter().filter_map(|proxy| proxy.expire()));
+        let proxied = Vec::from_iter(self.parts.proxies.iter().filter_map(|proxy| proxy.expire()));
         self.has_lookups = !proxied.is_empty();
         let is_proxied = |node: &_| proxied.iter().any(|nodes| nodes.contains(node));
-        self.routers.tick(Instant::now(), |node| view.node(node).is_some() || is_proxied(node));
+        self.parts
+            .routers
+            .tick(Instant::now(), |node| view.node(node).is_some() || is_proxied(node));
 
         #[cfg(feature = "metrics")]
         {
-            self.gauges.refresh(mesh, &self.slots, self.recorder.missing_node_count(mesh));
-            self.methods.set_served(self.work.calls.served_totals(mesh.served_calls()));
+            self.metrics.node.refresh(mesh, &self.parts.slots, &self.parts.live);
+            self.metrics
+                .methods
+                .set_served(self.parts.work.calls.served_totals(mesh.served_calls()));
         }
 
         self.advance_work(mesh);
@@ -277,15 +294,29 @@ impl ClusterObserver for NodeMonitor {
         }
 
         let due = mesh.next_idle_tick();
-        self.routers.expect_tick(due);
+        self.parts.routers.expect_tick(due);
         due
     }
 
-    fn on_refresh(&mut self, mesh: &Mesh, snapshot: (Arc<View>, Nodes)) {
+    fn on_refresh(&mut self, mesh: &Mesh, view: Arc<View>, nodes: Nodes) {
         if observe(&mut self.contact, mesh, &mesh.view(), Instant::now()).is_some() {
-            self.events.broadcast(NodeEvent::Rejoined);
+            self.parts.events.broadcast(NodeEvent::Rejoined);
         }
-        self.proxies.iter().for_each(|proxy| proxy.refresh(mesh));
-        self.recorder.refresh(mesh, snapshot);
+        self.parts.proxies.iter().for_each(|proxy| proxy.refresh(mesh));
+        self.departures.refresh(mesh, view, nodes);
+    }
+}
+
+/// Records the incidents of the node's features, and the failures of its services.
+fn record_local_incidents(node: &Node) {
+    node.features().for_each(|feature| feature.note_incidents(node));
+    for service in node.local_services() {
+        if let Some(failure) = &service.status().error {
+            node.mesh().note_incident(
+                IncidentKind::ServiceFailed,
+                service.name(),
+                &failure.message,
+            );
+        }
     }
 }

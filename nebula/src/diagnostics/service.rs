@@ -17,13 +17,13 @@ use nebula_util::collect::CollectMap as _;
 
 use super::calls::{outgoing_calls, route_view, served_calls, unreachable_peers};
 use super::contract::{NodeDiagnostics, NodeDiagnosticsClient};
-use crate::node::drain::{drain, exported_services, resume};
 use super::hub;
 use crate::call::client::route_view::RouteView;
 use crate::cluster::logic::departures::Departure;
 use crate::contract::context::Context;
 use crate::contract::info::DIAGNOSTICS_SERVICE;
 use crate::node::Node;
+use crate::node::drain::{drain, exported_services, resume};
 use crate::node::history::ClusterHistory;
 use crate::node::history::figures::PastFigures;
 use crate::node::report::{
@@ -88,13 +88,11 @@ impl NodeDiagnostics for DiagnosticsService {
     }
 
     async fn cluster_history(&self) -> ClusterHistory {
-        self.node()
-            .map(|node| node.history().local_cluster_history(node.mesh()))
-            .unwrap_or_default()
+        self.node().map(|node| ClusterHistory::local(node.live(), node.mesh())).unwrap_or_default()
     }
 
     async fn departures(&self) -> Vec<Departure> {
-        self.node().map(|node| node.history().departures()).unwrap_or_default()
+        self.node().map(|node| node.live().all_departures()).unwrap_or_default()
     }
 
     async fn leaf_certificates(&self, name: String) -> Vec<(Certificate, Vec<NodeId>)> {

@@ -11,8 +11,9 @@ use macula::identity::NodeId;
 use nebula_util::discard::Discard as _;
 use tokio::time::{Instant, timeout_at};
 
-use crate::cluster::departures::sync::fetch;
+use super::contract::method;
 use crate::cluster::Nodes;
+use crate::cluster::fetch::fetch;
 use crate::cluster::logic::snapshot::NodeRef;
 use crate::contract::info::limits::TIMEOUT_MAX;
 use crate::node::Node;
@@ -47,7 +48,7 @@ impl ClusterHandle<'_> {
     pub fn known_nodes(self) -> Nodes {
         let declared = self.0.calling_node().current_topology();
         let topology = declared.as_ref().map(|declared| &*declared.topology);
-        self.0.live().nodes_with_absent(topology, self.0.history().now())
+        self.0.live().nodes_with_absent(topology, self.0.live().table_time())
     }
 
     /// Fetches the services and metrics of every live node, instead of waiting for gossip.
@@ -136,7 +137,7 @@ async fn fetch_others(node: &Node, refreshed: &mut BTreeSet<NodeId>, unresponsiv
 
 /// Returns the peer if its facts have arrived.
 async fn import_facts(node: &Node, peer: NodeId) -> Option<NodeId> {
-    let reply: Result<Option<[Vec<u8>; 2]>, _> = fetch(node.mesh(), peer, "facts").await;
+    let reply: Result<Option<[Vec<u8>; 2]>, _> = fetch(node.mesh(), peer, method("facts")).await;
     let log = |error: &String| {
         tracing::debug!(target: "nebula::cluster::live", %peer, error, "cannot fetch the metrics of a peer");
     };

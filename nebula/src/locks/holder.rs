@@ -226,7 +226,7 @@ fn may_have_unreachable_voters(node: &Node) -> bool {
     let mesh = node.mesh();
     // Either this node is partitioned itself, or it has lost a voter that may still be running.
     let sees_cluster = mesh.has_joined() && !mesh.is_isolated();
-    !sees_cluster || node.history().departures().iter().any(|d| d.was_voter && d.may_still_run())
+    !sees_cluster || node.live().all_departures().iter().any(|d| d.was_voter && d.may_still_run())
 }
 
 /// The current holder of a lock.

@@ -13,7 +13,6 @@ use crate::call::client::raw::RawCall;
 #[cfg(feature = "json")]
 use crate::call::error::CallError;
 use crate::call::plan::calling_node::in_runtime;
-use crate::serve::discovery::{DiscoveryChanges, DiscoveryWatch, ServiceInstance};
 use crate::cluster::logic::conflict::{TopologyConflict, conflicts};
 use crate::cluster::logic::snapshot::NodeRef;
 #[cfg(feature = "json")]
@@ -24,6 +23,7 @@ use crate::contract::info::limits::TIMEOUT_MAX;
 use crate::node::Node;
 #[cfg(feature = "json")]
 use crate::serve::describe::describe;
+use crate::serve::discovery::{DiscoveryChanges, DiscoveryWatch, ServiceInstance};
 
 /// One node's view of the cluster: service discovery, lock holders and history. Returned by
 /// [`Node::cluster`].

@@ -2,6 +2,8 @@
 
 mod client;
 pub(crate) mod cluster;
+pub(crate) mod drain;
+pub(crate) mod exclusion;
 pub(crate) mod feature;
 pub(crate) mod history;
 pub(crate) mod report;
@@ -12,8 +14,6 @@ pub(crate) mod signals;
 #[cfg_attr(not(feature = "full"), allow(unreachable_pub))]
 pub(crate) mod support;
 mod wait;
-pub(crate) mod drain;
-pub(crate) mod exclusion;
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -36,6 +36,7 @@ use crate::contract::info::by_name::ContractRegistry;
 use crate::node::history::NodeHistory;
 use crate::observe::WorkLog;
 use crate::serve::events::Events;
+use crate::serve::instance::ServiceHandle;
 use crate::serve::plugin::host::Extensions;
 use crate::serve::registry::Registry;
 use crate::serve::served::ServedService;
@@ -129,6 +130,16 @@ impl Node {
     /// [`NodeBuilder::generic_on_mismatch`](crate::NodeBuilder::generic_on_mismatch).
     pub fn is_generic(&self) -> bool {
         self.shared.is_client_only
+    }
+
+    /// The service with this name on this node.
+    pub fn service(&self, name: &str) -> Option<ServiceHandle> {
+        self.server().services.get(name)
+    }
+
+    /// The services on this node, sorted by name.
+    pub fn local_services(&self) -> Vec<ServiceHandle> {
+        self.server().services.all()
     }
 
     /// The service with this wire name on this node.

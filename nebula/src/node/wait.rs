@@ -9,10 +9,10 @@ use macula::text::Safe;
 use tokio::time::{Instant, timeout_at};
 
 use crate::call::plan::calling_node::in_runtime;
-use crate::serve::discovery::{DiscoveryChanges, MissingServices};
 use crate::contract::error::{Error, Result};
 use crate::contract::info::limits::TIMEOUT_MAX;
 use crate::node::Node;
+use crate::serve::discovery::{DiscoveryChanges, MissingServices};
 
 impl Node {
     /// Waits until each of these services has a callable instance. The timeout is capped at 24

@@ -11,7 +11,7 @@
 
 // Control flow: calls report through `service/activity.rs`, and all other work through a
 // `WorkGuard`. A unary call that succeeds costs nothing here, because the mesh and the client count
-// it anyway: `bootstrap/monitor.rs` supplies their totals when it closes a window.
+// it anyway: `diagnostics/monitor.rs` supplies their totals when it closes a window.
 
 pub(crate) mod calls;
 pub(crate) mod guard;

@@ -7,6 +7,7 @@
 pub(crate) mod activity;
 pub(crate) mod admission;
 pub(crate) mod describe;
+pub(crate) mod discovery;
 pub(crate) mod dispatch;
 pub(crate) mod events;
 pub(crate) mod failure;
@@ -24,4 +25,3 @@ mod span;
 pub(crate) mod stream_stop;
 pub(crate) mod supervisor;
 pub(crate) mod unfinished;
-pub(crate) mod discovery;

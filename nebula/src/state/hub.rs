@@ -34,10 +34,10 @@ use super::metrics::SharedMetrics;
 use super::protocol::{ExchangeProtocol, SendDecision};
 use crate::call::error::CallError;
 use crate::call::reply::NodeRef;
-use crate::serve::discovery::ServiceInstance;
 use crate::contract::wire_keys::RUN_METADATA;
 use crate::node::Node;
 use crate::node::support::{node_of, run_in_task, spawn};
+use crate::serve::discovery::ServiceInstance;
 use crate::serve::instance::Service;
 
 /// How long [`ObjectHub::wait_for_acks`] waits.

@@ -31,7 +31,6 @@ use super::NodeBuilder;
 use super::settings::{check, check_leftovers, must_be_client_only};
 use crate::bootstrap::declared_files::DeclaredFiles;
 use crate::bootstrap::features::install;
-use crate::diagnostics::monitor::NodeMonitor;
 use crate::call::background::BackgroundCalls;
 use crate::call::plan::calling_node::{CallingNode, NodeCallDefaults};
 use crate::call::plan::history::MethodHistories;
@@ -46,7 +45,8 @@ use crate::contract::context::Caller;
 use crate::contract::error::{Error, Result};
 use crate::contract::info::ServiceInfo;
 use crate::contract::info::by_name::ContractRegistry;
-use crate::diagnostics::{DiagnosticsService, HistoryRecorder, NodeCell};
+use crate::diagnostics::monitor::{MonitoredParts, NodeMonitor};
+use crate::diagnostics::{DiagnosticsService, NodeCell};
 use crate::node::feature::Setup;
 use crate::node::history::NodeHistory;
 use crate::node::signals::ReceivedSignals;
@@ -231,29 +231,23 @@ impl NodeBuilder {
             live.refresh(&mesh, &callers);
             let contracts =
                 Arc::new(ContractRegistry::new(services.values().map(|served| served.info())));
-            let history = Arc::new(NodeHistory::new(Arc::clone(&live.departures)));
-            let node_cell = Arc::clone(&diagnostics);
-            let key_file = settings.identity.as_deref();
-            let recorder = HistoryRecorder::start(
-                (Arc::clone(&history), Arc::clone(&live)),
-                node_cell,
-                &mesh,
-                key_file,
-            );
+            let history = Arc::new(NodeHistory::new(&live));
 
             let seed = settings.random_seed.unwrap_or_else(rand::random);
             let routers = Routers::new(settings.overload_protection, seed, Instant::now());
 
             let events = Arc::default();
-            let monitor = NodeMonitor::new(
-                &mesh,
-                Arc::clone(&events),
-                Arc::clone(&slots),
-                Arc::clone(&routers),
-                Arc::clone(&proxies),
-                Arc::clone(&work),
-                recorder,
-            );
+            let parts = MonitoredParts {
+                node: Arc::clone(&diagnostics),
+                live: Arc::clone(&live),
+                history: Arc::clone(&history),
+                events: Arc::clone(&events),
+                slots: Arc::clone(&slots),
+                routers: Arc::clone(&routers),
+                proxies: Arc::clone(&proxies),
+                work: Arc::clone(&work),
+            };
+            let monitor = NodeMonitor::new(&mesh, settings.identity.as_deref(), parts);
 
             let refresh_loop = run_refresh_loop(
                 live.clone(),

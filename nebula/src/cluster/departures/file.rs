@@ -16,9 +16,9 @@ use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
+use crate::cluster::live::LiveCluster;
 use crate::cluster::logic::departures::Departure;
 use crate::contract::codec;
-use crate::node::history::NodeHistory;
 
 const MAGIC: &[u8] = b"nebgone1";
 /// Maximum file size in bytes.
@@ -34,12 +34,12 @@ struct StoredDepartures {
 }
 
 /// The path of the departures file, given the path of the node's key file.
-pub(crate) fn departures_path(key: &Path) -> PathBuf {
+pub(super) fn departures_path(key: &Path) -> PathBuf {
     key.with_added_extension("departures")
 }
 
 /// Returns the departures with their ages as of `now`, or an empty list if the file cannot be read.
-pub(crate) fn read_departures(path: &Path, now: SystemTime) -> Vec<Departure> {
+pub(super) fn read_departures(path: &Path, now: SystemTime) -> Vec<Departure> {
     let mut bytes = Vec::new();
     let stored =
         match File::open(path).and_then(|file| file.take(MAX_BYTES).read_to_end(&mut bytes)) {
@@ -82,15 +82,15 @@ fn write_departures(path: &Path, stored: &StoredDepartures) -> io::Result<()> {
 }
 
 /// Writes the file after each change, until the sender of `changes` is dropped.
-pub(crate) async fn persist_departures(
+pub(super) async fn persist_departures(
     path: PathBuf,
-    history: Arc<NodeHistory>,
+    live: Arc<LiveCluster>,
     mesh: Mesh,
     mut changes: watch::Receiver<u64>,
 ) {
     while changes.changed().await.is_ok() {
         let stored =
-            StoredDepartures { written: SystemTime::now(), departures: history.departures() };
+            StoredDepartures { written: SystemTime::now(), departures: live.all_departures() };
         let destination = path.clone();
         match spawn_blocking(move || write_departures(&destination, &stored)).await {
             // Not found: there is nothing to remove, or the whole directory was deleted.

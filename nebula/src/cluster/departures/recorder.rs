@@ -1,6 +1,6 @@
-//! Keeps the history of a node up to date.
+//! Records the nodes that join and depart.
 //!
-//! The node calls `add_sample` every second, and `refresh` with each snapshot of the cluster.
+//! The node calls `repair` every second, and `refresh` with each snapshot of the cluster.
 //! Comparing two snapshots yields the nodes that came and went. They are recorded as incidents for
 //! operators, and in the table of departures, from which rosters learn of lost members.
 //!
@@ -19,17 +19,14 @@ use macula::identity::NodeId;
 use macula::{IncidentKind, Mesh};
 use tokio::sync::watch;
 
-use crate::diagnostics::NodeCell;
-use super::sync::DepartureSync;
 use super::file::{departures_path, persist_departures, read_departures};
-use crate::node::exclusion::Exclusion;
+use super::sync::DepartureSync;
 use crate::cluster::live::LiveCluster;
 use crate::cluster::logic::departures::Departure;
 use crate::cluster::logic::departures::members::started_services;
 use crate::cluster::logic::departures::seats::Seats;
-use crate::cluster::{NodeInfo, Nodes, Runtime};
-use crate::node::Node;
-use crate::node::history::NodeHistory;
+use crate::cluster::{NodeInfo, Nodes};
+use crate::contract::info::MethodInfo;
 
 /// How long a stopped node's final record may lag behind the membership event that reports its
 /// departure.
@@ -39,11 +36,9 @@ const REPLACEMENT_STARTUP_WINDOW: Duration = Duration::from_secs(120);
 /// Maximum number of tracked newcomers.
 const MAX_NEWCOMERS: usize = 64;
 
-/// Records the history of the node and its cluster.
-pub(crate) struct HistoryRecorder {
-    history: Arc<NodeHistory>,
+/// Keeps the table of departures of one node up to date.
+pub(crate) struct DepartureRecorder {
     live: Arc<LiveCluster>,
-    node: NodeCell,
     /// The cluster at the last refresh, once this node has joined it.
     last_snapshot: Option<(Arc<View>, Nodes)>,
     /// Nodes that have just disappeared without notice, and when.
@@ -56,88 +51,60 @@ pub(crate) struct HistoryRecorder {
     sync: DepartureSync,
     /// Decides when a lost member stops counting towards a replica count.
     seats: Seats,
-    /// Stops local services while this node's certificate or the access policy forbids them.
-    exclusion: Exclusion,
 }
 
-impl HistoryRecorder {
-    /// Starts with the departures stored next to the key file, if the node has one.
+impl DepartureRecorder {
+    /// Starts with the departures stored next to the key file, if the node has one. `source` is the
+    /// method that returns a peer's departures.
     pub(crate) fn start(
-        (history, live): (Arc<NodeHistory>, Arc<LiveCluster>),
-        node: NodeCell,
+        live: Arc<LiveCluster>,
         mesh: &Mesh,
         key_file: Option<&Path>,
+        source: &'static MethodInfo,
     ) -> Self {
         let path = key_file.filter(|_| !mesh.is_hidden()).map(departures_path);
         if let Some(path) = &path {
-            history
-                .departure_table
-                .lock()
-                .merge(read_departures(path, SystemTime::now()), history.now());
+            live.merge_departures(read_departures(path, SystemTime::now()));
         }
 
-        let (digest, changes) =
-            watch::channel(history.departure_table.lock().digest_with_expired());
+        let (digest, changes) = watch::channel(live.departures.lock().digest_with_expired());
         if let Some(path) = path {
-            let persist = persist_departures(path, Arc::clone(&history), mesh.clone(), changes);
+            let persist = persist_departures(path, Arc::clone(&live), mesh.clone(), changes);
             tokio::spawn(persist.boxed());
         }
 
         Self {
-            sync: DepartureSync::new(Arc::clone(&history), Arc::clone(&live)),
+            sync: DepartureSync::new(Arc::clone(&live), source),
             seats: Seats::default(),
-            history,
             live,
-            node,
             last_snapshot: None,
             unconfirmed_departures: Vec::new(),
             newcomers: Vec::new(),
             digest,
-            exclusion: Exclusion::default(),
         }
     }
 
-    /// Call every second with this node's metrics sample. Fills in the fields that are piggybacked
-    /// on the sample for other nodes.
-    pub(crate) fn add_sample(&mut self, mesh: &Mesh, sample: &mut Runtime) {
-        let history = &self.history;
-        history.metrics.lock().add(sample, mesh.view().nodes().len(), history.started_at.elapsed());
-        sample.is_drained = history.is_drained();
-        sample.departures_digest = self.sync.digest();
-        if let Some(node) = self.node() {
-            self.exclusion.update(&node);
-            record_local_incidents(&node);
-            node.server().dropped_fields.record_incidents(mesh);
-            self.sync.repair(mesh);
-        }
+    /// The digest of the table, which peers learn from this node's sample.
+    pub(crate) fn digest(&self) -> u16 {
+        self.sync.digest()
     }
 
-    pub(crate) fn count_failures(&self, failures: u64) {
-        self.history.metrics.lock().failures += failures;
-    }
-
-    /// The node, once it has started.
-    pub(crate) fn node(&self) -> Option<Node> {
-        self.node.get()?()
-    }
-
-    /// The number of lost nodes that are [missed](Departure::is_missed).
-    #[cfg(feature = "metrics")]
-    pub(crate) fn missing_node_count(&self, mesh: &Mesh) -> usize {
-        if mesh.is_hidden() { 0 } else { self.history.departure_table.lock().missing_count() }
+    /// Call every second, for anti-entropy.
+    pub(crate) fn repair(&mut self, mesh: &Mesh) {
+        self.sync.repair(mesh);
     }
 
     /// Call with each new snapshot of the cluster, and the view that it was made from.
-    pub(crate) fn refresh(&mut self, mesh: &Mesh, (view, nodes): (Arc<View>, Nodes)) {
+    pub(crate) fn refresh(&mut self, mesh: &Mesh, view: Arc<View>, nodes: Nodes) {
         // A leaf sees only its hub.
         if mesh.is_via_hub() || mesh.is_draining() {
             return;
         }
 
         self.sync.fetch_once(mesh);
-        let now = self.history.now();
-        self.resolve_unconfirmed_departures(mesh, |(_, vanished_at)| {
-            now.saturating_sub(*vanished_at) >= FINAL_RECORD_TIMEOUT
+        let now = self.live.table_time();
+        self.resolve_unconfirmed_departures(mesh, |_, vanished_at| {
+            now.saturating_sub(vanished_at) >= FINAL_RECORD_TIMEOUT
         });
 
         let previous = self.last_snapshot.take();
@@ -145,13 +112,13 @@ impl HistoryRecorder {
         if let Some((previous_view, previous_nodes)) = &previous
             && !Arc::ptr_eq(previous_view, &view)
         {
-            self.record_departures(mesh, (previous_view, previous_nodes), &nodes);
+            self.record_departures(mesh, previous_view, previous_nodes, &nodes);
             self.record_arrivals(mesh, previous_nodes, &nodes);
         }
 
         let revoked = mesh.revoked_members();
         let occupants = self.live.occupants(mesh, now);
-        let mut table = self.history.departure_table.lock();
+        let mut table = self.live.departures.lock();
         table.mark_revoked(&revoked);
 
         // A newcomer is tracked until it replaces a lost node, departs, or has run for too long.
@@ -188,8 +155,8 @@ impl HistoryRecorder {
         }
     }
 
-    fn record_departures(&mut self, mesh: &Mesh, (view, previous): (&View, &Nodes), nodes: &Nodes) {
-        let now = self.history.now();
+    fn record_departures(&mut self, mesh: &Mesh, view: &View, previous: &Nodes, nodes: &Nodes) {
+        let now = self.live.table_time();
         let mut departed = Vec::new();
         for node in previous.iter().filter(|node| nodes.get(node.id()).is_none()) {
             let has_left = has_left(mesh, &node);
@@ -206,14 +173,14 @@ impl HistoryRecorder {
         }
 
         if !departed.is_empty() {
-            self.history.departure_table.lock().merge(departed, now);
+            self.live.departures.lock().merge(departed, now);
         }
     }
 
     /// Whether a member of a replica group has shut down, and has gone again before it started any
     /// service. Its earlier departure must stay, because only that declares the group's count.
     fn is_failed_restart(&self, record: &NodeRecord) -> bool {
-        let table = self.history.departure_table.lock();
+        let table = self.live.departures.lock();
         started_services(record).is_empty()
             && table.get(&record.name).is_some_and(|earlier| earlier.is_restarting_as(record))
     }
@@ -221,15 +188,13 @@ impl HistoryRecorder {
     fn record_arrivals(&mut self, mesh: &Mesh, previous: &Nodes, nodes: &Nodes) {
         for node in nodes.iter().filter(|node| previous.get(node.id()).is_none()) {
             // If the node has restarted, its departure must be recorded before its arrival.
-            self.resolve_unconfirmed_departures(mesh, |(departed, _)| {
-                departed.name() == node.name()
-            });
+            self.resolve_unconfirmed_departures(mesh, |departed, _| departed.name() == node.name());
             record_incident(mesh, IncidentKind::Came, &node);
             if self.newcomers.len() < MAX_NEWCOMERS
-                && !self.history.departure_table.lock().contains(node.name())
+                && !self.live.departures.lock().contains(node.name())
                 && previous.by_name(node.name()).is_none()
             {
-                self.newcomers.push((node.id(), self.history.now()));
+                self.newcomers.push((node.id(), self.live.table_time()));
             }
         }
     }
@@ -239,14 +204,13 @@ impl HistoryRecorder {
     fn resolve_unconfirmed_departures(
         &mut self,
         mesh: &Mesh,
-        is_overdue: impl Fn(&(NodeInfo, Duration)) -> bool,
+        is_overdue: impl Fn(&NodeInfo, Duration) -> bool,
     ) {
-        self.unconfirmed_departures.retain(|vanished| {
-            let node = &vanished.0;
+        self.unconfirmed_departures.retain(|(node, vanished_at)| {
             if has_left(mesh, node) {
-                self.history.departure_table.lock().mark_graceful(node.name(), node.id());
+                self.live.departures.lock().mark_graceful(node.name(), node.id());
                 record_incident(mesh, IncidentKind::Left, node);
-            } else if is_overdue(vanished) {
+            } else if is_overdue(node, *vanished_at) {
                 record_incident(mesh, IncidentKind::Lost, node);
             } else {
                 return true;
@@ -274,19 +238,5 @@ fn record_incident(mesh: &Mesh, kind: IncidentKind, node: &NodeInfo) {
     if !mesh.is_hidden() {
         let addr = node.addr().map(|addr| addr.to_string()).unwrap_or_default();
         mesh.note_incident(kind, node.name(), &addr);
-    }
-}
-
-/// Records the incidents of the node's features, and the failures of its services.
-fn record_local_incidents(node: &Node) {
-    node.features().for_each(|feature| feature.note_incidents(node));
-    for service in node.local_services() {
-        if let Some(failure) = &service.status().error {
-            node.mesh().note_incident(
-                IncidentKind::ServiceFailed,
-                service.name(),
-                &failure.message,
-            );
-        }
     }
 }

@@ -15,26 +15,18 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
 use macula::Mesh;
 use macula::identity::NodeId;
-use macula::rpc::{DeadlineBudget, Headers, Request};
-use nebula_codec::Format;
 use nebula_util::backoff::Backoff;
 use tokio::time::{Instant, timeout};
 
-use crate::diagnostics::contract::NodeDiagnosticsClient;
 use crate::cluster::NodeInfo;
+use crate::cluster::fetch::fetch;
 use crate::cluster::live::LiveCluster;
 use crate::cluster::logic::departures::Departure;
-use crate::contract::codec;
-use crate::contract::codec::Wire;
-use crate::contract::payload::codec::CBOR;
-use crate::contract::payload::method::Service;
-use crate::contract::wire_keys::CODEC_HEADER;
-use crate::node::history::NodeHistory;
+use crate::contract::info::MethodInfo;
 
 /// How long the local table may differ from a peer's before the peer's table is fetched. Doubles
 /// while they keep differing.
@@ -46,13 +38,11 @@ const INITIAL_PEERS: usize = 3;
 const AGREEMENT_ROUNDS: u32 = 5;
 /// How long a roster waits for the other peers after the first has answered. One may have crashed.
 const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(300);
-const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
-/// The arguments of a method that has none: an empty CBOR map.
-const NO_ARGUMENTS: &[u8] = &[0xa0];
 
-pub(crate) struct DepartureSync {
-    history: Arc<NodeHistory>,
+pub(super) struct DepartureSync {
     live: Arc<LiveCluster>,
+    /// The method that returns a peer's table.
+    source: &'static MethodInfo,
     /// Whether the first fetch has started, or is not needed.
     has_started: bool,
     /// The number of consecutive rounds in which all peers had the local digest.
@@ -64,18 +54,18 @@ pub(crate) struct DepartureSync {
 }
 
 impl DepartureSync {
-    pub(crate) fn new(history: Arc<NodeHistory>, live: Arc<LiveCluster>) -> Self {
-        Self { history, live, has_started: false, agreements: 0, mismatch_since: None, attempts: 0 }
+    pub(super) fn new(live: Arc<LiveCluster>, source: &'static MethodInfo) -> Self {
+        Self { live, source, has_started: false, agreements: 0, mismatch_since: None, attempts: 0 }
     }
 
     /// The digest of the local table, truncated to fit into a sample. Only an empty table has 0.
-    pub(crate) fn digest(&self) -> u16 {
+    pub(super) fn digest(&self) -> u16 {
         let digest = self.live.departures.lock().digest();
         if digest == 0 { 0 } else { ((digest >> 48) as u16).max(1) }
     }
 
     /// Call with each snapshot. Starts the first fetch, once a roster needs it and the peers are known.
-    pub(crate) fn fetch_once(&mut self, mesh: &Mesh) {
+    pub(super) fn fetch_once(&mut self, mesh: &Mesh) {
         if !self.has_started && self.live.has_synced(mesh) {
             self.start_initial_fetch(mesh);
         }
@@ -126,7 +116,7 @@ impl DepartureSync {
 
     /// Call every second. Merges the table of a peer whose digest differs, since the peer may have
     /// been running while this node was down.
-    pub(crate) fn repair(&mut self, mesh: &Mesh) {
+    pub(super) fn repair(&mut self, mesh: &Mesh) {
         // `fetch_once` waits for the records of all members, one of which may never arrive.
         self.start_initial_fetch(mesh);
         if mesh.is_hidden() && !self.has_started {
@@ -198,11 +188,12 @@ impl DepartureSync {
         mesh: &Mesh,
         peer: NodeId,
     ) -> impl Future<Output = Result<(), String>> + use<> {
-        let (mesh, history, live) =
-            (mesh.clone(), Arc::clone(&self.history), Arc::clone(&self.live));
+        let mesh = mesh.clone();
+        let live = Arc::clone(&self.live);
+        let source = self.source;
         async move {
-            let departures: Vec<Departure> = fetch(&mesh, peer, "departures").await?;
-            live.merge_departures(departures, history.now());
+            let departures: Vec<Departure> = fetch(&mesh, peer, source).await?;
+            live.merge_departures(departures);
             Ok(())
         }
     }
@@ -219,28 +210,4 @@ fn check_fetch(result: Result<(), String>) -> bool {
         );
     };
     result.inspect_err(log).is_ok()
-}
-
-/// Calls a method of the diagnostics service directly on the mesh, so that the application's
-/// interceptors do not see it.
-pub(crate) async fn fetch<T: Wire>(mesh: &Mesh, peer: NodeId, method: &str) -> Result<T, String> {
-    let mut methods = <NodeDiagnosticsClient as Service>::INFO.methods().iter();
-    let info = methods.find(|info| info.method_name() == method).ok_or("unknown method")?;
-
-    let mut headers = Headers::new();
-    headers.insert_optional(CODEC_HEADER, CBOR);
-    let request = Request {
-        method: info.wire_id(),
-        key: info.key(),
-        body: Bytes::from_static(NO_ARGUMENTS),
-        headers,
-        term: DeadlineBudget::fixed(Instant::now() + FETCH_TIMEOUT),
-        moved: None,
-        sent: None,
-        leave_if_silent: true,
-        is_paced: false,
-    };
-
-    let body = mesh.call_to(peer, request).await.result.map_err(|error| error.to_string())?;
-    codec::decode(&body, Format::Cbor).map_err(|error| error.to_string())
 }

@@ -6,8 +6,8 @@
 //! count towards majorities, so nodes that join later must learn of them too.
 //!
 //! Each node therefore keeps a `DepartureTable`. It records the departures that it observes
-//! (`diagnostics/recorder.rs`), gossips a digest of the table, and merges the table of a peer whose
-//! digest differs (`diagnostics/departure_sync.rs`). Reports carry an age instead of a time, so the
+//! (`cluster/departures/recorder.rs`), gossips a digest of the table, and merges the table of a peer whose
+//! digest differs (`cluster/departures/sync.rs`). Reports carry an age instead of a time, so the
 //! clocks of nodes need not agree.
 
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]

@@ -1,5 +1,4 @@
-//! Reports the metrics of a node through the crate `metrics`. Their names are listed in the guide:
-//! `docs/reference/metrics.md`.
+//! Exports the state of the node, its connections and its quorums.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
@@ -8,7 +7,8 @@ use macula::{IncidentKind, Mesh, Transport};
 use metrics::{Counter, Gauge, Unit, counter, describe_counter, describe_gauge, gauge};
 
 use crate::cluster::Nodes;
-use crate::diagnostics::machine_with_majority;
+use crate::cluster::live::LiveCluster;
+use crate::diagnostics::quorums::machine_with_majority;
 use crate::node::report::QuorumReport;
 use crate::serve::slot::ServiceSlots;
 
@@ -79,7 +79,8 @@ impl PeriodicNodeMetrics {
         }
     }
 
-    pub(crate) fn refresh(&mut self, mesh: &Mesh, slots: &ServiceSlots, lost_nodes: usize) {
+    pub(crate) fn refresh(&mut self, mesh: &Mesh, slots: &ServiceSlots, live: &LiveCluster) {
+        let lost_nodes = if mesh.is_hidden() { 0 } else { live.departures.lock().missing_count() };
         self.lost_nodes.set(lost_nodes as f64);
         if let Some(expires) = mesh.certificate_expiry() {
             let seconds = match expires.duration_since(SystemTime::now()) {

@@ -14,8 +14,8 @@ use crate::call::plan::tracked::TrackedAttempt;
 use crate::call::reply::NodeRef;
 use crate::call::routing::health::Ticket;
 use crate::call::routing::router::Router;
-use crate::serve::discovery::ServiceInstance;
 use crate::node::Node;
+use crate::serve::discovery::ServiceInstance;
 
 /// What a publisher knows of the health of one group's workers.
 pub(crate) struct WorkerHealth {

@@ -17,7 +17,6 @@ use crate::call::error::CallError;
 use crate::call::error::attempt::Executed;
 use crate::call::plan::tracked::TrackedAttempt;
 use crate::call::routing::outcome::Outcome as AttemptOutcome;
-use crate::serve::discovery::ServiceInstance;
 use crate::contract::wire_keys::{
     CLUSTER_HEADER, CONCURRENCY_METADATA, FROM_LEAVES_METADATA, IDEMPOTENT_METADATA, LEAF_HEADER,
     ORIGIN_HEADER, QUEUED_HEADER, TRACEPARENT_HEADER,
@@ -31,6 +30,7 @@ use crate::events::topic::Topic;
 use crate::events::topic::logic::outbox::WorkerGroup;
 use crate::node::Node;
 use crate::observe::meter::WorkMeter;
+use crate::serve::discovery::ServiceInstance;
 
 /// Delay before an unreachable worker is probed again.
 const PROBE_RETRY_DELAY: Duration = Duration::from_millis(20);

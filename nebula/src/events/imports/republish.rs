@@ -21,7 +21,6 @@ use tokio::time::{Instant, timeout_at};
 use super::logic::opaque_event::OpaqueEvent;
 use super::logic::positions::Import;
 use super::opaque::OpaqueEvents;
-use crate::serve::discovery::ServiceInstance;
 use crate::events::contract::EventWorkerClient;
 use crate::events::error::PublishError;
 use crate::events::groups::sender::dispatch_to_workers;
@@ -35,6 +34,7 @@ use crate::events::wire::cursor::EventCursor;
 use crate::events::wire::event_set::EventSet;
 use crate::events::wire::frames::Origin;
 use crate::node::support::{in_runtime, since_epoch, spawn};
+use crate::serve::discovery::ServiceInstance;
 
 /// Upper bound for the bytes that an origin and a cluster's name add to a queued event.
 const MAX_IMPORT_OVERHEAD: usize = 512;

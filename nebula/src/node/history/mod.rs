@@ -14,7 +14,8 @@ use tokio::time::Instant;
 
 use super::history::figures::MetricsLog;
 use crate::cluster::Nodes;
-use crate::cluster::logic::departures::{Departure, DepartureTable, RETENTION, table_time};
+use crate::cluster::live::LiveCluster;
+use crate::cluster::logic::departures::{Departure, DepartureTable, RETENTION};
 
 /// Maximum number of incidents taken from one node.
 const MAX_INCIDENTS: usize = 512;
@@ -45,7 +46,6 @@ pub(crate) struct NodeHistory {
     pub(crate) is_drained: AtomicBool,
     /// The services that reject calls because of the drain.
     pub(crate) drained: Mutex<Vec<DrainedService>>,
-
     /// The node's certificate was expired or revoked, and the node has not been readmitted yet.
     pub(crate) is_excluded: AtomicBool,
 }
@@ -58,14 +58,13 @@ pub(crate) struct DrainedService {
 }
 
 impl NodeHistory {
-    pub(crate) fn new(departure_table: Arc<Mutex<DepartureTable>>) -> Self {
+    pub(crate) fn new(live: &LiveCluster) -> Self {
         Self {
-            started_at: Instant::now(),
-            departure_table,
+            started_at: live.started_at,
+            departure_table: Arc::clone(&live.departures),
             metrics: Mutex::default(),
             is_drained: AtomicBool::new(false),
             drained: Mutex::default(),
-
             is_excluded: AtomicBool::new(false),
         }
     }
@@ -77,24 +76,17 @@ impl NodeHistory {
     pub(crate) fn is_excluded(&self) -> bool {
         self.is_excluded.load(Ordering::Relaxed)
     }
+}
 
-    /// The current time on the clock of the [`departure_table`](Self::departure_table).
-    pub(crate) fn now(&self) -> Duration {
-        table_time(self.started_at.elapsed())
-    }
-
-    /// All departures, for a peer or for the file.
-    pub(crate) fn departures(&self) -> Vec<Departure> {
-        self.departure_table.lock().read_with_expired(self.now())
-    }
-
+impl ClusterHistory {
     /// The membership changes that this node has recorded, before merging with other nodes.
-    pub(crate) fn local_cluster_history(&self, mesh: &Mesh) -> ClusterHistory {
+    pub(crate) fn local(live: &LiveCluster, mesh: &Mesh) -> Self {
         let mut incidents = mesh.incidents();
         incidents.retain(|incident| incident.kind.is_about_members());
         // A hidden node also drops live nodes that only it cannot reach, which is no history.
-        let departures = (!mesh.is_hidden()).then(|| self.departure_table.lock().read(self.now()));
-        ClusterHistory { departures: departures.unwrap_or_default(), incidents, witnesses: 0 }
+        let departures =
+            (!mesh.is_hidden()).then(|| live.departures.lock().read(live.table_time()));
+        Self { departures: departures.unwrap_or_default(), incidents, witnesses: 0 }
     }
 }
 

@@ -14,8 +14,8 @@ use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 
 use crate::call::reply::NodeRef;
-use crate::serve::discovery::{DiscoveryWatch, ServiceInstance};
 use crate::node::Node;
+use crate::serve::discovery::{DiscoveryWatch, ServiceInstance};
 use crate::serve::instance::ServiceError;
 use crate::serve::plugin::{Host, Plugin};
 

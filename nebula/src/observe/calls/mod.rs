@@ -9,7 +9,7 @@
 //! without their caller and node. Calls by name add at most 2,048 methods.
 
 // Control flow: `client/statistics.rs` records each outcome in an edge (`edge.rs`) of its method.
-// Once a second, `bootstrap/monitor.rs` flushes the local calls into the served calls (`served.rs`).
+// Once a second, `diagnostics/monitor.rs` flushes the local calls into the served calls (`served.rs`).
 // The CLI decides what is failing, in `rows/edges.rs`.
 
 pub(crate) mod edge;

@@ -25,8 +25,8 @@ use tokio::runtime::Handle;
 
 use super::builder::{ImplementationSource, Service};
 use super::{Instance, PluginSet, ServiceError, ServiceHandle};
-use crate::serve::discovery::ServiceInstance;
 use crate::cluster::is_version;
+use crate::serve::discovery::ServiceInstance;
 use crate::serve::plugin::order::resolve;
 use crate::serve::remote::exported::{ExportOptions, export};
 use crate::serve::served::ServedService;

@@ -1,0 +1,44 @@
+//! Fetches cluster state from a peer's diagnostics service.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use macula::Mesh;
+use macula::identity::NodeId;
+use macula::rpc::{DeadlineBudget, Headers, Request};
+use nebula_codec::Format;
+use tokio::time::Instant;
+
+use crate::contract::codec::{self, Wire};
+use crate::contract::info::MethodInfo;
+use crate::contract::payload::codec::CBOR;
+use crate::contract::wire_keys::CODEC_HEADER;
+
+const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
+/// The arguments of a method that has none: an empty CBOR map.
+const NO_ARGUMENTS: &[u8] = &[0xa0];
+
+/// Calls a method without arguments directly on the mesh, so that the application's interceptors do
+/// not see it.
+pub(crate) async fn fetch<T: Wire>(
+    mesh: &Mesh,
+    peer: NodeId,
+    method: &MethodInfo,
+) -> Result<T, String> {
+    let mut headers = Headers::new();
+    headers.insert_optional(CODEC_HEADER, CBOR);
+    let request = Request {
+        method: method.wire_id(),
+        key: method.key(),
+        body: Bytes::from_static(NO_ARGUMENTS),
+        headers,
+        term: DeadlineBudget::fixed(Instant::now() + FETCH_TIMEOUT),
+        moved: None,
+        sent: None,
+        leave_if_silent: true,
+        is_paced: false,
+    };
+
+    let body = mesh.call_to(peer, request).await.result.map_err(|error| error.to_string())?;
+    codec::decode(&body, Format::Cbor).map_err(|error| error.to_string())
+}
