@@ -240,12 +240,12 @@ impl WorkMeter {
     }
 
     /// The outcomes in the window that was just closed.
-    pub(super) fn last_outcomes(&self) -> BTreeMap<WorkOutcome, u64> {
+    pub(crate) fn last_outcomes(&self) -> BTreeMap<WorkOutcome, u64> {
         self.state.lock().series.last_window().map(|it| it.outcomes.clone()).unwrap_or_default()
     }
 
     /// Returns `None` for idle work.
-    pub(super) fn report(&self, now: Instant) -> Option<WorkReport> {
+    pub(crate) fn report(&self, now: Instant) -> Option<WorkReport> {
         let (backlog, oldest_waiting) = self.backlog(now);
         if self.running_count() == 0 && backlog == 0 && self.is_expired(now) {
             return None;

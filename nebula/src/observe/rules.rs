@@ -72,7 +72,7 @@ pub enum WorkCondition {
 }
 
 impl WorkCondition {
-    pub(super) const ALL: [Self; 4] = [Self::Failing, Self::Stuck, Self::Behind, Self::Slower];
+    pub(crate) const ALL: [Self; 4] = [Self::Failing, Self::Stuck, Self::Behind, Self::Slower];
 
     /// The name in JSON and metrics.
     pub fn as_str(self) -> &'static str {
