@@ -185,10 +185,10 @@ mod tests {
             converted(
                 "[a](../../nebula/src/contract/context/mod.rs#L7 \"Context::extend\") \
                  [b](../../macula-macros/src/lib.rs#L7 \"service\") \
-                 [c](../../extensions/jobs/src/jobs.rs#L7 \"Jobs\")"
+                 [c](../../extensions/jobs/src/handle/mod.rs#L7 \"Jobs\")"
             ),
             "[a](crate::Context::extend) [b](macro@crate::service) \
-             c (`extensions/jobs/src/jobs.rs` in the repository)"
+             c (`extensions/jobs/src/handle/mod.rs` in the repository)"
         );
     }
 

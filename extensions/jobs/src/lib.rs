@@ -15,60 +15,46 @@
 
 #![cfg_attr(not(test), warn(clippy::let_underscore_must_use, clippy::unused_result_ok))]
 
-#[cfg(feature = "postgres")]
-mod add;
 pub mod admin;
-#[cfg(feature = "postgres")]
-mod builder;
 mod current;
+#[cfg(feature = "postgres")]
+mod enqueue;
 #[cfg(feature = "postgres")]
 mod error;
 #[cfg(feature = "postgres")]
-mod flow;
+mod handle;
 #[cfg(feature = "postgres")]
 mod health;
-#[cfg(feature = "postgres")]
-mod jobs;
 #[cfg(feature = "postgres")]
 mod metrics;
 mod migration;
 #[cfg(feature = "postgres")]
-mod operate;
+mod policy;
 #[cfg(feature = "postgres")]
-mod outcome;
-#[cfg(feature = "postgres")]
-mod postgres;
-#[cfg(feature = "postgres")]
-mod recurring;
+mod queue;
 #[cfg(feature = "postgres")]
 mod runner;
-#[cfg(feature = "postgres")]
-mod schedule;
 #[cfg(feature = "postgres")]
 mod store;
 #[doc(hidden)]
 pub mod tables;
 #[cfg(feature = "testing")]
 pub mod testing;
-#[cfg(feature = "postgres")]
-mod transaction;
 mod wire_keys;
-#[cfg(feature = "postgres")]
-mod writer;
 
-#[cfg(feature = "postgres")]
-pub use self::{
-    add::{AddJob, AddJobs, Priority},
-    builder::JobsBuilder,
-    error::JobsError,
-    jobs::Jobs,
-    outcome::AddOutcome,
-    recurring::AddRecurring,
-    transaction::Transaction,
-};
 pub use self::{
     current::CurrentJob,
     migration::{migration_sql, online_migration_sql},
+};
+#[cfg(feature = "postgres")]
+pub use self::{
+    enqueue::add::{AddJob, AddJobs, Priority},
+    enqueue::outcome::AddOutcome,
+    enqueue::recurring::AddRecurring,
+    error::JobsError,
+    handle::Jobs,
+    handle::builder::JobsBuilder,
+    store::transaction::Transaction,
 };
 
 /// The id of a job within its queue.

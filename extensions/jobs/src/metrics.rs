@@ -10,7 +10,7 @@ use nebula::diagnostics::recording::{self, WorkMeter};
 
 use crate::admin::JobState;
 use crate::error::JobsError;
-use crate::jobs::Queue;
+use crate::handle::Queue;
 
 #[cfg(feature = "metrics")]
 fn labels(queue: &Queue, method: Option<&str>) -> Vec<(&'static str, String)> {

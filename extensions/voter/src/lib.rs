@@ -48,45 +48,25 @@
 
 #![cfg_attr(not(test), warn(clippy::let_underscore_must_use, clippy::unused_result_ok))]
 
-mod bootstrap;
-mod change;
-mod directory;
-mod disk;
-mod disqualification;
+mod admin;
 mod engine;
 mod error;
-mod exchange;
-mod grants;
-mod health;
 mod journal;
-mod leadership_transfer;
+mod lifecycle;
 mod locks;
-mod monitor;
-mod older_group;
-mod pre_vote;
-mod raft_types;
-mod readiness;
-mod recovery;
-mod role;
-mod runs;
-mod runtime;
-mod session_times;
-mod shutdown;
-mod status;
-mod store;
-mod table;
+mod membership;
+mod peers;
+mod raft;
+mod state_machine;
 #[cfg(test)]
 mod tests;
 mod voter;
-mod voters;
-mod waiters;
 mod wire_keys;
-mod writer;
 
+pub use admin::status::{VoterState, VoterStatus};
+pub use admin::voters::{RunningVoter, Voters};
 pub use error::VoterError;
-pub use status::{VoterState, VoterStatus};
 pub use voter::Voter;
-pub use voters::{RunningVoter, Voters};
 
 /// Runs the guide's examples as doctests.
 #[cfg(doctest)]

@@ -15,22 +15,24 @@ use openraft::{Config, SnapshotPolicy};
 use tracing::instrument::WithSubscriber as _;
 use tracing::subscriber::NoSubscriber;
 
-use crate::bootstrap::bootstrap_and_watch;
-use crate::change::change_voters;
-use crate::disqualification::watch_for_duplicates;
+use crate::admin::voters::{RunningVoter, check_names};
 use crate::engine::VoterEngine;
 use crate::error::VoterError;
-use crate::exchange::{self, ChangeRefused, VoterChange, VoterExchange, VoterInfo, VoterNetwork};
+use crate::journal::writer::JournalWriter;
 use crate::journal::{Corruption, Journal, OpenError};
+use crate::lifecycle::monitor::monitor;
+use crate::lifecycle::readiness::serve_readiness_gate;
+use crate::lifecycle::shutdown;
 use crate::locks::LockService;
-use crate::monitor::monitor;
-use crate::raft_types::{LogId, Raft};
-use crate::readiness::serve_readiness_gate;
-use crate::shutdown;
-use crate::store::{self, TableStore, VoterLogStore};
-use crate::voters::{RunningVoter, check_names};
+use crate::membership::bootstrap::bootstrap_and_watch;
+use crate::membership::change::change_voters;
+use crate::membership::disqualification::watch_for_duplicates;
+use crate::peers::exchange;
+use crate::peers::exchange::{ChangeRefused, VoterChange, VoterExchange, VoterInfo, VoterNetwork};
+use crate::raft::store;
+use crate::raft::store::{TableStore, VoterLogStore};
+use crate::raft::types::{LogId, Raft};
 use crate::wire_keys::ID_METADATA;
-use crate::writer::JournalWriter;
 
 /// The name of the journal file in a voter's data directory.
 const JOURNAL_FILE: &str = "votes";

@@ -22,8 +22,8 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::contract::{Claim, ClaimState, LockHolder, MAX_NAME_BYTES};
+use super::session::standby::AcquireMode;
 use super::session::{LocalClaim, LockManager, LockPurpose, SessionState, VoterSession};
-use super::standby::AcquireMode;
 use super::{Lock, LockError};
 use crate::contract::wire_keys::SINGLETON_HEADER;
 use crate::node::Node;

@@ -7,7 +7,7 @@ use crate::serve::supervisor::children::Outcome;
 use super::acquire::Acquire;
 use super::error::LockError;
 use super::holder::{self, FencingToken, HeldLock, Leader, LeaderWatch};
-use super::jobs::{self, RecurringJob};
+use super::periodic::{self, RecurringJob};
 use crate::node::Node;
 use crate::node::cluster::ClusterHandle;
 
@@ -62,7 +62,7 @@ impl Node {
         F: Fn(FencingToken) -> R + Send + Sync + 'static,
         R: Future<Output: Outcome> + Send + 'static,
     {
-        jobs::every(self, name.into(), period, job)
+        periodic::every(self, name.into(), period, job)
     }
 }
 

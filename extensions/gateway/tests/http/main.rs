@@ -1,18 +1,16 @@
 //! The gateway as seen by clients and proxies: streams, events and server shutdown.
 
+mod access;
 mod cluster;
 mod events;
 mod gzip;
 mod keys;
-mod login;
 mod mcp;
 mod openapi;
 #[cfg(unix)]
 mod proxy;
-mod redaction;
 mod requests;
 mod routes;
-mod scope;
 mod server;
 mod slow_schemas;
 mod streams;

@@ -122,7 +122,7 @@ pub(crate) enum Mode {
 /// catalog queries and the other SQL files filled in.
 pub(crate) fn step_sql(mode: Mode) -> String {
     let format_1 =
-        include_str!("../format-1.sql").replace("create function", "create or replace function");
+        include_str!("format-1.sql").replace("create function", "create or replace function");
     format!(
         include_str!("step.sql"),
         mode = match mode {

@@ -26,13 +26,13 @@ use tracing::Instrument as _;
 
 use super::Runner;
 use super::leases::{Lease, LeaseLoss};
-use super::logic::{Outcome, sanitize_error};
 use super::results::FinishedAttempt;
 use super::scheduler::{Providers as _, Slot};
 use crate::admin::DENIED_PREFIX;
-use crate::jobs::Queue;
+use crate::handle::Queue;
 use crate::metrics;
-use crate::schedule::Schedule;
+use crate::policy::retry::{Outcome, sanitize_error};
+use crate::policy::schedule::Schedule;
 use crate::store::{AttemptResult, ClaimedJob};
 
 /// The delay until the next run if this runner cannot evaluate a job's schedule, such as one with a

@@ -13,11 +13,11 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use super::attempt::Attempt;
-use super::logic::lease_for;
 use super::results::FinishedAttempt;
 use super::scheduler::{CONTENDED_DELAY, Providers};
 use super::{RETRY_DELAY, Runner, resume_panic};
 use crate::error::JobsError;
+use crate::policy::retry::lease_for;
 use crate::store::{Claim, QueueHeads, Quota};
 
 /// The heads of the queue serve several claims, but only for this long.

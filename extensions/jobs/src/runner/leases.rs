@@ -14,9 +14,9 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::RETRY_DELAY;
-use super::logic::LEASE_MARGIN;
 use crate::JobId;
-use crate::jobs::Queue;
+use crate::handle::Queue;
+use crate::policy::retry::LEASE_MARGIN;
 use crate::store::{Renewal, Token};
 
 /// How often the leases are examined.

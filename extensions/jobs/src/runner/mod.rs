@@ -9,9 +9,7 @@
 
 mod attempt;
 mod claim;
-pub(crate) mod isolation;
 mod leases;
-pub(crate) mod logic;
 mod results;
 mod scheduler;
 
@@ -35,9 +33,9 @@ use tokio_util::task::AbortOnDropHandle;
 use self::claim::Claimer;
 use self::leases::Leases;
 use self::scheduler::Scheduler;
-use crate::jobs::{Jobs, Queue};
+use crate::handle::{Jobs, Queue};
 use crate::metrics;
-use crate::writer::{JobsCancelled, JobsChanged};
+use crate::queue::writer::{JobsCancelled, JobsChanged};
 
 /// Retry delay after a database error.
 pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(500);

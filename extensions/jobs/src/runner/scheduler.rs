@@ -21,9 +21,9 @@ use nebula::call::ConcurrencyLimits;
 use nebula_util::backoff::Backoff;
 use tokio::time::Instant;
 
-use super::isolation;
-use super::logic::{MIN_BUSY_BACKOFF, Outcome, Settings};
-use crate::add::Priority;
+use crate::enqueue::add::Priority;
+use crate::policy::isolation;
+use crate::policy::retry::{MIN_BUSY_BACKOFF, Outcome, Settings};
 use crate::store::{ClaimedJob, Head, Quota};
 
 /// Delay when a due job could not be claimed, usually because another runner is claiming it.
@@ -474,7 +474,7 @@ mod tests {
     use rand::{RngExt as _, SeedableRng as _};
 
     use super::*;
-    use crate::runner::logic::RetryHistory;
+    use crate::policy::retry::RetryHistory;
 
     struct Remote;
 

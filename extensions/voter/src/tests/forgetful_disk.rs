@@ -4,7 +4,7 @@ use std::io;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 
-use crate::disk::JournalDisk;
+use crate::journal::disk::JournalDisk;
 use crate::journal::empty_file;
 
 /// By default, the disk of a new voter.

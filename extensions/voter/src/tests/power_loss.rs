@@ -12,12 +12,13 @@ use rand::{RngExt as _, SeedableRng as _};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::journal::Journal;
-use crate::raft_types::commands;
-use crate::store::{self, TableStore, VoterLogStore};
-use crate::table::{Command, LockTable};
+use crate::journal::writer::JournalWriter;
+use crate::raft::store;
+use crate::raft::store::{TableStore, VoterLogStore};
+use crate::raft::types::commands;
+use crate::state_machine::table::{Command, LockTable};
 use crate::tests::forgetful_disk::SimulatedDisk;
 use crate::voter::VoterStorage;
-use crate::writer::JournalWriter;
 use crate::{RunningVoter, Voter};
 
 pub(super) const NAMES: [&str; 3] = ["db-1", "db-2", "db-3"];

@@ -5,7 +5,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::Voter;
 use crate::journal::earlier_copy;
-use crate::table::Command;
+use crate::state_machine::table::Command;
 use crate::tests::forgetful_disk::SimulatedDisk;
 use crate::tests::power_loss::{NAMES, SECOND, SimulatedVoter};
 

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use crate::lease::Lease;
 use nebula::lock::contract::{Claim, SessionId};
-use nebula::lock::lease::Lease;
 
 use super::voters::Message;
 use super::world::{Fault, MS, SimulatedEvent, VOTERS, VoterReply, World};

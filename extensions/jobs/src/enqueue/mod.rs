@@ -1,0 +1,5 @@
+//! Builders that validate, encode and store jobs.
+
+pub(crate) mod add;
+pub(crate) mod outcome;
+pub(crate) mod recurring;

@@ -1,0 +1,6 @@
+//! The store in memory. It mirrors the table and the SQL functions of Postgres.
+
+mod admin;
+mod claims;
+mod fairness;
+pub(crate) mod table;

@@ -1,0 +1,259 @@
+//! A job store in memory, for tests without Postgres.
+//!
+//! The store reads tokio's clock, so in a test with paused time, such as one on
+//! `nebula::testing::Cluster`, delays, retries and schedules take no real time. The runner is the
+//! same as with Postgres.
+//!
+//! ```
+//! use std::time::Duration;
+//!
+//! use nebula::prelude::*;
+//! use nebula::testing::Cluster;
+//! use nebula_jobs::testing::MemoryStore;
+//!
+//! #[service(global)]
+//! trait Mail {
+//!     #[api(idempotent)]
+//!     async fn send(&self, to: String);
+//! }
+//!
+//! # #[tokio::main(flavor = "current_thread", start_paused = true)]
+//! # async fn main() -> nebula::Result<()> {
+//! let (mut cluster, store) = (Cluster::new(1), MemoryStore::new());
+//! let node = cluster.node("web").start().await;
+//! let (jobs, mail) = (store.connect(&node).await?, MailClient::new(&node));
+//! jobs.add(mail.send("ada".into())).after(Duration::from_secs(3600)).await?;
+//!
+//! let job = store.assert_enqueued(mail.send("ada".into()));
+//! assert_eq!(job.due_ms - job.added_ms, 3_600_000);
+//! store.assert_not_enqueued(mail.send("bob".into()));
+//! # Ok(())
+//! # }
+//! ```
+
+use std::fmt;
+use std::ops::DerefMut;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use macula::sync::Mutex;
+use nebula::call::Idempotent;
+use nebula::call::{KEY_HEADER, StoreError, StoredCall};
+use nebula::codec::{self, Format};
+use nebula::{Call, Node};
+use serde::de::DeserializeOwned;
+
+use crate::admin::{Job, JobState};
+use crate::error::JobsError;
+use crate::handle::builder::{Backend, JobsBuilder};
+use crate::store::memory::table::Table;
+use crate::store::transaction::{Driver, Transaction};
+use crate::store::{Inserted, NewJob, TransactionId};
+
+const STALL_TIMEOUT: Duration = Duration::from_secs(300);
+/// A job also changes its state as time passes, which no event reports.
+const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// A job table in memory. Clones share the table, so it outlives the nodes that use it.
+#[derive(Clone)]
+pub struct MemoryStore(Arc<Mutex<Table>>);
+
+/// A job that is stored in a [`MemoryStore`].
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct EnqueuedJob {
+    /// The job's state and options.
+    pub job: Job,
+    /// The job's call.
+    pub call: StoredCall,
+}
+
+impl EnqueuedJob {
+    /// Decodes the arguments into a struct whose fields are named after some or all of them.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the arguments do not match `T`.
+    #[track_caller]
+    pub fn args<T: DeserializeOwned + serde::Serialize + Send + 'static>(&self) -> T {
+        match codec::decode(self.call.args(), Format::Cbor) {
+            Ok(args) => args,
+            Err(error) => panic!("cannot decode {}: {error}", describe(&self.call)),
+        }
+    }
+}
+
+impl MemoryStore {
+    /// Creates an empty store whose clock starts at the current time.
+    pub fn new() -> Self {
+        Self::starting_at(SystemTime::now())
+    }
+
+    /// Creates an empty store whose clock starts at `time`, for tests of schedules.
+    pub fn starting_at(time: SystemTime) -> Self {
+        Self(Arc::new(Mutex::new(Table::new(time))))
+    }
+
+    /// Like [`Jobs::connect`](crate::Jobs::connect), for this store. The queue's default name is
+    /// `memory`, and the options of the database connection have no effect.
+    pub fn connect(&self, node: &Node) -> JobsBuilder {
+        JobsBuilder::new(node, Backend::Memory(self.clone()))
+    }
+
+    /// The time by the store's clock.
+    pub fn now(&self) -> SystemTime {
+        self.table().now()
+    }
+
+    /// Starts a transaction for [`within`](crate::AddJob::within).
+    pub fn begin(&self) -> MemoryTransaction {
+        MemoryTransaction { store: self.clone(), id: self.table().begin() }
+    }
+
+    /// Returns the stored jobs in any state, ordered by id. Completed jobs are deleted, so check
+    /// what was enqueued before you start a runner.
+    pub fn enqueued(&self) -> Vec<EnqueuedJob> {
+        let decode = |(job, call): (Job, &[u8])| {
+            Some(EnqueuedJob { job, call: codec::decode(call, Format::Cbor).ok()? })
+        };
+        self.table().jobs().filter_map(decode).collect()
+    }
+
+    /// Returns the one stored job with the method, the arguments and the actor key of `call`.
+    ///
+    /// Arguments are compared in encoded form. For a `HashMap`, whose order varies, use
+    /// [`enqueued`](Self::enqueued) and [`EnqueuedJob::args`].
+    ///
+    /// # Panics
+    ///
+    /// Panics unless exactly one job matches. The message lists the stored jobs.
+    #[track_caller]
+    pub fn assert_enqueued<'c, M: Idempotent, T>(&self, call: Call<'c, M, T>) -> Job
+    where
+        StoredCall: TryFrom<Call<'c, M, T>, Error = StoreError>,
+    {
+        self.assert_count(call.try_into(), 1).swap_remove(0)
+    }
+
+    /// The opposite of [`assert_enqueued`](Self::assert_enqueued).
+    ///
+    /// # Panics
+    ///
+    /// Panics if a job matches.
+    #[track_caller]
+    pub fn assert_not_enqueued<'c, M: Idempotent, T>(&self, call: Call<'c, M, T>)
+    where
+        StoredCall: TryFrom<Call<'c, M, T>, Error = StoreError>,
+    {
+        self.assert_count(call.try_into(), 0);
+    }
+
+    /// Waits until no job is running, retrying, or due and not paused. Scheduled jobs, including
+    /// snoozed ones, are not waited for.
+    ///
+    /// This method is cancel safe.
+    ///
+    /// # Panics
+    ///
+    /// Panics if jobs are due for five minutes while none is running or retrying, as without a
+    /// runner or a provider.
+    pub async fn until_idle(&self) {
+        let mut last_progress = tokio::time::Instant::now();
+        while self.table().has_job_in(&[JobState::Due, JobState::Running, JobState::Retrying]) {
+            if self.table().has_job_in(&[JobState::Running, JobState::Retrying]) {
+                last_progress = tokio::time::Instant::now();
+            }
+            assert!(
+                last_progress.elapsed() < STALL_TIMEOUT,
+                "jobs are due, but none has started for {STALL_TIMEOUT:?}; call `jobs.run()`, and \
+                 serve their services"
+            );
+            tokio::time::sleep(IDLE_POLL_INTERVAL).await;
+        }
+    }
+
+    #[track_caller]
+    fn assert_count(&self, call: Result<StoredCall, StoreError>, count: usize) -> Vec<Job> {
+        let call = call.expect("the expected call is invalid");
+        let all = self.enqueued();
+        let found =
+            all.iter().filter(|enqueued| comparison_key(&enqueued.call) == comparison_key(&call));
+        let found = Vec::from_iter(found.map(|enqueued| enqueued.job.clone()));
+        assert!(
+            found.len() == count,
+            "expected {count} of {}, but found {}; the store has [{}]",
+            describe(&call),
+            found.len(),
+            Vec::from_iter(all.iter().map(|enqueued| describe(&enqueued.call))).join(", ")
+        );
+        found
+    }
+
+    pub(crate) fn table(&self) -> impl DerefMut<Target = Table> {
+        self.0.lock()
+    }
+
+    pub(crate) fn identity(&self) -> String {
+        format!("{:p}", Arc::as_ptr(&self.0))
+    }
+}
+
+fn comparison_key(call: &StoredCall) -> (&str, &str, &[u8], Option<&str>) {
+    (call.service(), call.method(), call.args(), call.header(KEY_HEADER))
+}
+
+fn describe(call: &StoredCall) -> String {
+    format!("{}.{} {}", call.service(), call.method(), call.describe_args())
+}
+
+impl Default for MemoryStore {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
+impl fmt::Debug for MemoryStore {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("MemoryStore").finish_non_exhaustive()
+    }
+}
+
+/// A transaction of a [`MemoryStore`]. Dropping it rolls it back.
+///
+/// If two open transactions use the same unique key, the second fails instead of waiting.
+#[derive(Debug)]
+#[must_use = "a transaction is rolled back unless it is committed"]
+pub struct MemoryTransaction {
+    store: MemoryStore,
+    id: TransactionId,
+}
+
+impl MemoryTransaction {
+    /// Stores the jobs that were enqueued within the transaction.
+    pub fn commit(self) {
+        self.store.table().commit(self.id);
+    }
+
+    pub(crate) fn belongs_to(&self, store: &MemoryStore) -> bool {
+        Arc::ptr_eq(&self.store.0, &store.0)
+    }
+
+    pub(crate) fn insert(
+        &self,
+        jobs: &[&NewJob],
+    ) -> Result<(Vec<Inserted>, TransactionId), JobsError> {
+        Ok((self.store.table().stage(self.id, jobs)?, self.id))
+    }
+}
+
+impl Drop for MemoryTransaction {
+    fn drop(&mut self) {
+        self.store.table().roll_back(self.id);
+    }
+}
+
+impl<'a> From<&'a MemoryTransaction> for Transaction<'a> {
+    fn from(transaction: &'a MemoryTransaction) -> Self {
+        Self(Driver::Memory(transaction))
+    }
+}

@@ -1,0 +1,4 @@
+//! The handles that report the status of the voters and change their membership.
+
+pub(crate) mod status;
+pub(crate) mod voters;

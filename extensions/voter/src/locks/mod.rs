@@ -1,0 +1,232 @@
+//! The lock service, which nodes call to acquire locks.
+
+mod grants;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use macula::sync::Mutex;
+use macula::trust::access::Permission;
+use nebula::Context;
+use nebula::lock::contract::{
+    Claim, ClaimState, HeldLockInfo, JobRun, LockHolder, LockVoters, MAX_COUNT, MAX_WAIT,
+    NAME_HEADER, NotLeading, SINGLETON_HEADER, SessionId,
+};
+use rand::seq::IteratorRandom as _;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::engine::{VoterEngine, time_of_day};
+use crate::locks::grants::{ServiceLocks, service_of_shard};
+use crate::state_machine::runs::KeptRun;
+use crate::state_machine::table::{Command, LockTable, Outcome};
+use crate::state_machine::waiters::AwaitedChange;
+
+/// Maximum length of a node name, in bytes.
+const MAX_NODE_NAME_BYTES: usize = 255;
+/// Maximum number of free locks per response. They are sampled at random, so that nodes try
+/// different locks.
+const MAX_FREE_LOCKS: usize = 64;
+/// Delay before rechecking when the release of an unrelated lock wakes a long poll for free locks.
+const FREE_LOCKS_RECHECK_DELAY: Duration = Duration::from_millis(100);
+
+/// The lock service of a voter.
+pub(crate) struct LockService {
+    engine: Arc<VoterEngine>,
+    service_locks: Mutex<ServiceLocks>,
+    started: Instant,
+}
+
+impl LockService {
+    pub(crate) fn new(engine: Arc<VoterEngine>) -> Self {
+        Self { engine, service_locks: Mutex::default(), started: Instant::now() }
+    }
+
+    /// Checks that the caller may serve the service whose singleton or actors the lock guards.
+    fn authorize(&self, cx: &Context, lock: &str) -> Result<(), NotLeading> {
+        let Some(caller) = cx.caller() else { return Ok(()) };
+        let mesh = self.engine.node.mesh();
+        let is_singleton = cx.header(SINGLETON_HEADER).is_some()
+            || self.service_locks.lock().is_singleton(lock, self.started.elapsed());
+        // The grant comes first, because `guards_actors` searches the directory.
+        let lacks_grant = |service| !mesh.is_granted(caller.id, Permission::Serve(service));
+        let service = match service_of_shard(lock) {
+            _ if is_singleton => lock,
+            Some(service) if lacks_grant(service) && mesh.guards_actors(service) => service,
+            _ => return Ok(()),
+        };
+        mesh.authorize(caller.id, Permission::Serve(service)).map_err(|denial| NotLeading {
+            leader: None,
+            reason: denial.to_string(),
+            is_denied: true,
+        })
+    }
+
+    /// Waits up to [`MAX_WAIT`] for a change. `has_happened` checks whether the change has already
+    /// happened.
+    async fn wait_for(
+        &self,
+        change: AwaitedChange,
+        has_happened: impl Fn(&LockTable) -> bool,
+    ) -> Result<(), NotLeading> {
+        let engine = &self.engine;
+        let leader = engine.leader()?;
+        let next = engine.waiters.subscribe(change);
+        if has_happened(&engine.state.borrow().table) {
+            return Ok(());
+        }
+        tokio::select! {
+            _ = timeout(MAX_WAIT, next) => Ok(()),
+            // Redirect the caller, because the new leader sees changes sooner.
+            () = engine.lost_leadership(leader) => Err(engine.not_leader_error()),
+        }
+    }
+}
+
+impl LockVoters for LockService {
+    async fn open(&self, cx: &Context, session: SessionId) -> Result<bool, NotLeading> {
+        let caller_name = cx.caller().map(|caller| &*caller.name).filter(|name| !name.is_empty());
+        let name = caller_name.or_else(|| cx.header(NAME_HEADER)).unwrap_or_default();
+        let node = name[..name.floor_char_boundary(MAX_NODE_NAME_BYTES)].to_owned();
+        let outcome = self.engine.apply(Command::Open { session, node }).await?;
+        Ok(outcome == Outcome::Done)
+    }
+
+    async fn renew(
+        &self,
+        cx: &Context,
+        session: SessionId,
+    ) -> Result<Option<Vec<(String, u64)>>, NotLeading> {
+        self.engine.leader()?;
+        let now = self.started.elapsed();
+        if self.service_locks.lock().must_expire(session, now) {
+            return Ok(None);
+        }
+        self.engine.record_renewal(session)?;
+        let read = |table: &LockTable| table.has_session(session).then(|| table.claims(session));
+        let claims = self.engine.read(read).await?;
+        let is_held = |name: &str| {
+            self.engine
+                .state
+                .borrow()
+                .table
+                .lock(name)
+                .is_some_and(|it| it.holder.session == session)
+        };
+        let mut names = claims.iter().flatten().map(|(name, _)| name);
+        let is_denied = names.any(|name| self.authorize(cx, name).is_err() && is_held(name));
+        self.service_locks.lock().record_holder(session, is_denied, now);
+        Ok(claims)
+    }
+
+    async fn close(&self, session: SessionId) -> Result<(), NotLeading> {
+        self.engine.apply(Command::Close { session }).await.map(drop)
+    }
+
+    async fn acquire(
+        &self,
+        cx: &Context,
+        claim: Claim,
+        name: String,
+        wait: bool,
+    ) -> Result<ClaimState, NotLeading> {
+        self.authorize(cx, &name)?;
+        if cx.header(SINGLETON_HEADER).is_some() {
+            self.service_locks.lock().record_singleton(&name, self.started.elapsed());
+        }
+        loop {
+            self.engine.leader()?;
+            let state = |table: &LockTable| table.claim_state(claim, &name);
+            // A claim that was queued earlier is already in the lock table.
+            let mut outcome = state(&self.engine.state.borrow().table);
+            if outcome == Outcome::NoSession {
+                let command = Command::Acquire { claim, name: name.clone(), wait };
+                outcome = self.engine.apply(command).await?;
+            }
+            if outcome == Outcome::Waiting {
+                let is_decided = |table: &LockTable| state(table) != Outcome::Waiting;
+                self.wait_for(AwaitedChange::Grant(claim), is_decided).await?;
+                // The policy may have changed meanwhile. The caller then releases its claim.
+                self.authorize(cx, &name)?;
+                outcome = state(&self.engine.state.borrow().table);
+            }
+            let holder = self.engine.state.borrow().table.holder(&name);
+            return Ok(match (outcome, holder) {
+                (Outcome::Held(token), _) => ClaimState::Held(token),
+                (Outcome::Waiting, Some(holder)) => ClaimState::Waiting(holder),
+                (Outcome::Taken, Some(holder)) => ClaimState::Taken(holder),
+                // The lock was just released.
+                (Outcome::Waiting | Outcome::Taken, None) => continue,
+                (Outcome::Full, _) => ClaimState::Full,
+                (Outcome::NoSession | Outcome::Done, _) => ClaimState::NoSession,
+            });
+        }
+    }
+
+    async fn release(&self, claim: Claim, name: String) -> Result<(), NotLeading> {
+        self.engine.apply(Command::Release { claim, name }).await.map(drop)
+    }
+
+    async fn holder(&self, name: String) -> Result<Option<LockHolder>, NotLeading> {
+        self.engine.read(|table| table.holder(&name)).await
+    }
+
+    async fn held(&self) -> Result<Vec<HeldLockInfo>, NotLeading> {
+        self.engine.read(|table| table.held().collect()).await
+    }
+
+    async fn keep_run(&self, claim: Claim, name: String, run: JobRun) -> Result<bool, NotLeading> {
+        let run = KeptRun { run, written: wall_clock_ms(), by: self.engine.id };
+        Ok(self.engine.apply(Command::KeepRun { claim, name, run }).await? == Outcome::Done)
+    }
+
+    async fn last_run(&self, name: String) -> Result<Option<JobRun>, NotLeading> {
+        let Some(stored) = self.engine.read(|table| table.last_run(&name)).await? else {
+            return Ok(None);
+        };
+        let now = Instant::now().into_std();
+        let state = self.engine.state.borrow();
+        Ok(Some(state.run_times.with_current_age(
+            &name,
+            stored,
+            now,
+            wall_clock_ms(),
+            self.engine.id,
+        )))
+    }
+
+    async fn delay_shutdown(&self) {
+        *self.engine.delay_requested_at.lock() = Instant::now();
+    }
+
+    async fn changed_holder(
+        &self,
+        name: String,
+        known: Option<u64>,
+    ) -> Result<Option<LockHolder>, NotLeading> {
+        let has_changed = |table: &LockTable| table.lock(&name).map(|lock| lock.token) != known;
+        self.wait_for(AwaitedChange::HolderChange(name.clone()), has_changed).await?;
+        Ok(self.engine.state.borrow().table.holder(&name))
+    }
+
+    async fn free_locks(&self, names: Vec<String>) -> Result<Vec<String>, NotLeading> {
+        let free = |table: &LockTable| {
+            let free = names.iter().take(MAX_COUNT).filter(|name| table.lock(name).is_none());
+            free.sample(&mut rand::rng(), MAX_FREE_LOCKS)
+        };
+        let wait = async {
+            loop {
+                self.wait_for(AwaitedChange::AnyFree, |table| !free(table).is_empty()).await?;
+                let free = free(&self.engine.state.borrow().table);
+                if !free.is_empty() {
+                    return Ok(free.into_iter().cloned().collect());
+                }
+                sleep(FREE_LOCKS_RECHECK_DELAY).await;
+            }
+        };
+        timeout(MAX_WAIT, wait).await.unwrap_or(Ok(Vec::new()))
+    }
+}
+
+fn wall_clock_ms() -> u64 {
+    u64::try_from(time_of_day().as_millis()).unwrap_or(u64::MAX)
+}

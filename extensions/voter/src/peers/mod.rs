@@ -1,0 +1,4 @@
+//! How voters find and call each other.
+
+pub(crate) mod directory;
+pub(crate) mod exchange;

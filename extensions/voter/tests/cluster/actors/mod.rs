@@ -1,0 +1,5 @@
+//! Actors that hold locks.
+
+mod keyed;
+mod keyed_drain;
+mod keyed_timers;
