@@ -124,7 +124,7 @@ pub fn service(args: TokenStream, item: TokenStream) -> TokenStream {
 ///
 /// - `idempotent`: the method is safe to run twice, so calls may be retried or hedged on another
 ///   node.
-/// - `timeout = "2s"`: the default call timeout, in `ms`, `s`, `m` or `h`; greater than zero and at
+/// - `timeout = "2s"`: the default call timeout, such as `500ms` or `1h 30m`; greater than zero and at
 ///   most 24 hours.
 /// - `idle = "30s"`: the idle timeout of a method that takes or returns a stream. A stream that
 ///   makes no progress for this long fails with `CallError::Deadline`. `timeout` does not apply

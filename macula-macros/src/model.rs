@@ -323,7 +323,7 @@ mod tests {
             (quote!(global), "belongs in `#[service(..)]`"),
             (quote!(timeout), "write `timeout = \\\"2s\\\"`"),
             (quote!(timeout = 2), "write `timeout = \\\"2s\\\"`"),
-            (quote!(timeout = "2"), "an integer followed by `ms`"),
+            (quote!(timeout = "2"), "a number and a unit"),
             (quote!(timeout = "0s"), "zero"),
             (quote!(timeout = "25h"), "24 hours"),
             (quote!(timeout = "99999999999999999999h"), "24 hours"),

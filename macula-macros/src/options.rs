@@ -327,24 +327,15 @@ fn policy_variant(text: &LitStr) -> Result<Ident, String> {
     }
 }
 
+/// The grammar is that of `nebula_util::duration`, which would make this crate depend on tokio.
 fn parse_duration_ms(text: &str) -> Result<u64, &'static str> {
-    const USAGE: &str = "invalid duration: expected an integer followed by `ms`, `s`, `m` or `h`, \
-     such as `\"2s\"`";
-    let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
-    let (number, unit) = text.split_at(digits);
-    let unit = match unit {
-        "ms" => 1,
-        "s" => 1000,
-        "m" => 60 * 1000,
-        "h" => 60 * 60 * 1000,
-        _ => return Err(USAGE),
-    };
-    if number.is_empty() {
-        return Err(USAGE);
-    }
-    match number.parse::<u64>().ok().and_then(|number| number.checked_mul(unit)) {
-        Some(0) => Err("a timeout must be greater than zero, or every call would fail"),
-        Some(millis) if millis <= DAY_MS => Ok(millis),
+    let duration = humantime::parse_duration(text)
+        .map_err(|_| "invalid duration: expected a number and a unit, such as `\"2s\"`")?;
+
+    // Round up, so that a short timeout does not become zero.
+    match u64::try_from(duration.as_nanos().div_ceil(1_000_000)) {
+        Ok(0) => Err("a timeout must be greater than zero, or every call would fail"),
+        Ok(millis) if millis <= DAY_MS => Ok(millis),
         _ => Err("a timeout must be at most 24 hours"),
     }
 }
@@ -367,7 +358,9 @@ mod tests {
         assert_eq!(parse_duration_ms("250ms"), Ok(250));
         assert_eq!(parse_duration_ms("1m"), Ok(60_000));
         assert_eq!(parse_duration_ms("24h"), Ok(DAY_MS));
-        for bad in ["", "s", "1.5s", "-1s", "1 s", "1d", "86400001ms", "0h"] {
+        assert_eq!(parse_duration_ms("1.5 s"), Ok(1500));
+        assert_eq!(parse_duration_ms("10us"), Ok(1));
+        for bad in ["", "s", "2", "-1s", "2d", "86400001ms", "0", "0h"] {
             assert!(parse_duration_ms(bad).is_err(), "{bad}");
         }
     }

@@ -166,17 +166,13 @@ impl Cookie {
             other => other.into(),
         })?;
 
-        // Invisible bytes count as part of the secret, so warn about them. Windows PowerShell, for
-        // example, writes UTF-16 with a byte order mark.
-        let byte_order_marks: [&[u8]; 3] = [b"\xef\xbb\xbf", b"\xff\xfe", b"\xfe\xff"];
-        let has_bom = byte_order_marks.iter().any(|mark| line.starts_with(mark));
-        let ends_with_space = line.trim_ascii_end() != trim_line_endings(&line);
-        if has_bom || ends_with_space {
+        // Trimming the space would change the secret of an existing cluster.
+        if line.trim_ascii_end() != trim_line_endings(&line) {
             tracing::warn!(
                 target: "macula::identity::cookie",
                 path = %path.display(),
-                "cluster secret in this file starts with a byte order mark or ends with a \
-                 space, which counts as part of the secret; other nodes must use the same bytes"
+                "cluster secret in this file ends with a space, which counts as part of the \
+                 secret; other nodes must use the same bytes"
             );
         }
 

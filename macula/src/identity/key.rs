@@ -219,10 +219,9 @@ pub(crate) fn parse_generation(content: &[u8]) -> Option<u64> {
 }
 
 pub(crate) fn parse_seed(content: &[u8]) -> Option<Zeroizing<[u8; 32]>> {
-    // Editors may add a byte order mark and white space.
-    let digits = content.trim_prefix(b"\xef\xbb\xbf").trim_ascii();
+    let text = Zeroizing::new(nebula_util::text::decode(content).ok()?);
     let mut seed = Zeroizing::new([0; 32]);
-    parse_hex(digits, &mut seed).map(|()| seed)
+    parse_hex(text.trim_ascii().as_bytes(), &mut seed).map(|()| seed)
 }
 
 /// How long to wait for the key file lock, whose holder may be about to exit.

@@ -234,6 +234,7 @@ fn read_chain(path: &Path) -> Result<Vec<CertificateDer<'static>>, TrustError> {
 }
 
 fn parse_certificates(path: &Path, text: &str) -> Result<Vec<CertificateDer<'static>>, TrustError> {
+    check_block_starts(path, text)?;
     let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text.as_bytes()).collect();
     match certificates {
         Ok(certificates) if certificates.is_empty() => Err(invalid(
@@ -250,6 +251,7 @@ pub(super) fn read_key_der(path: &Path) -> Result<PrivateKeyDer<'static>, TrustE
     if text.contains("ENCRYPTED") {
         return Err(invalid(path, "the key is encrypted; decrypt it with `openssl pkey`"));
     }
+    check_block_starts(path, &text)?;
     PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(|error| invalid_pem(path, &error))
 }
 
@@ -278,22 +280,19 @@ pub(super) fn read_bytes(path: &Path, limit: usize) -> Result<Option<Vec<u8>>, T
     }
 }
 
-/// Decodes a PEM file into trimmed, non-empty lines, with each block starting on a line of its own.
 fn decode(path: &Path, bytes: &[u8]) -> Result<String, TrustError> {
-    let not_text = |_| invalid(path, "expected PEM text; convert DER with `openssl … -inform DER`");
-    let text = Zeroizing::new(text::decode(bytes).map_err(not_text)?);
+    let reason = "expected PEM text in UTF-8; convert DER with `openssl … -inform DER`";
+    text::decode(bytes).map_err(|_| invalid(path, reason))
+}
 
-    // In concatenated files, two blocks may be separated by a byte order mark, by blanks, or by
-    // nothing, as in `-----END CERTIFICATE----------BEGIN CERTIFICATE-----`.
-    let mut lines = Vec::new();
-    for line in text.split(['\r', '\n', '\u{feff}']).map(str::trim).filter(|line| !line.is_empty())
-    {
-        match line.find("-----BEGIN").and_then(|start| line.split_at_checked(start)) {
-            Some((end, begin)) if end.starts_with("-----END") => lines.extend([end.trim(), begin]),
-            _ => lines.push(line),
-        }
-    }
-    Ok(lines.join("\n"))
+/// Rejects a block that the PEM parser would skip, such as a CA that was appended to a file without
+/// a final newline.
+fn check_block_starts(path: &Path, text: &str) -> Result<(), TrustError> {
+    let is_skipped = |line: &str| !line.starts_with('#') && line.find("-----BEGIN") > Some(0);
+    let Some(index) = text.lines().position(is_skipped) else { return Ok(()) };
+    let reason =
+        format!("line {}: `-----BEGIN` must start a line; put a line break before it", index + 1);
+    Err(invalid(path, reason))
 }
 
 /// Omits the details of the parser's error, which may quote a private key.

@@ -40,7 +40,7 @@ pub(crate) fn encode(entries: &[Bytes]) -> String {
 pub(crate) fn decode(text: &str) -> Result<Vec<Bytes>, &'static str> {
     let mut entries = Vec::new();
     let mut block: Option<String> = None;
-    for line in text.lines().map(str::trim) {
+    for line in text.split(['\r', '\n']).map(str::trim) {
         match (&mut block, line) {
             (None, BEGIN) => block = Some(String::new()),
             (None, _) if line.is_empty() || line.starts_with('#') => {}

@@ -153,13 +153,11 @@ fn files_are_read_however_they_were_saved() {
     let dir = tempfile::tempdir().unwrap();
     TestCa::new().intermediate(SystemTime::now() + DAY).issue(dir.path(), "shop/member/db-1");
     let clean = Certificate::read(dir.path()).unwrap();
-    let encodings: [fn(&str) -> Vec<u8>; 6] = [
-        |text| text.replace("-----\n-----", "-----\t-----").into(),
+    let encodings: [fn(&str) -> Vec<u8>; 4] = [
         |text| text.replace('\n', "\r\n").into(),
-        |text| text.replace("-----BEGIN", "\u{feff}-----BEGIN").into(),
+        |text| format!("\u{feff}{text}").into(),
         |text| format!("Bag Attributes\n  friendlyName: db\n{}", text.trim_end()).into(),
-        |text| text.lines().flat_map(|line| ["  ", line, " \n"]).collect::<String>().into(),
-        |text| format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect(),
+        |text| text.lines().flat_map(|line| [line, " \n"]).collect::<String>().into(),
     ];
     for file in ["ca.crt", "tls.crt", "tls.key"].map(|name| dir.path().join(name)) {
         let text = fs::read_to_string(&file).unwrap();
@@ -171,13 +169,17 @@ fn files_are_read_however_they_were_saved() {
 }
 
 #[test]
-fn ca_that_is_appended_to_a_file_without_a_final_newline_is_trusted() {
+fn block_that_does_not_start_a_line_is_rejected() {
     let (old, new) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     TestCa::new().issue(old.path(), "shop/member/db-1");
     TestCa::new().issue(new.path(), "shop/member/db-1");
-    let [first, second] = [&old, &new].map(|dir| fs::read_to_string(dir.path().join("ca.crt")));
-    write_private(&new.path().join("ca.crt"), first.unwrap().trim().to_owned() + &second.unwrap());
-    assert_eq!(Certificate::read(new.path()).unwrap().id.name, "db-1");
+    let [first, second] =
+        [&old, &new].map(|dir| fs::read_to_string(dir.path().join("ca.crt")).unwrap());
+    for separator in ["", "\t", "\n  ", "\n\u{feff}"] {
+        write_private(&new.path().join("ca.crt"), [first.trim(), separator, &second].concat());
+        let error = read_error(new.path());
+        assert!(error.contains("ca.crt") && error.contains("must start a line"), "{error}");
+    }
 }
 
 #[test]

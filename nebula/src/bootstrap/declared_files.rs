@@ -156,7 +156,7 @@ mod tests {
 
     #[test]
     fn count_is_read_as_editors_save_it() {
-        for content in [&b"5"[..], b" 5\r\n", b"\xef\xbb\xbf5\n", b"\xff\xfe5\0\r\0\n\0"] {
+        for content in [&b"5"[..], b" 5\r\n", b"\xef\xbb\xbf5\n"] {
             assert_eq!(read(content), Ok(5));
         }
     }

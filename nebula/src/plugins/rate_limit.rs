@@ -8,8 +8,9 @@ use macula::identity::NodeId;
 use macula::sync::Mutex;
 use nebula_config::{Invalid, Schema};
 use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
 
-use super::common::{ElapsedClock, PluginSettings};
+use super::common::PluginSettings;
 use super::logic::buckets::{KeyedTokenBuckets, TokenBucketConfig};
 use crate::contract::error::Result;
 use crate::serve::plugin::{Host, Inbound, Plugin, Refusal, Updated};
@@ -37,7 +38,6 @@ use crate::serve::plugin::{Host, Inbound, Plugin, Refusal, Updated};
 pub struct RateLimit {
     name: Cow<'static, str>,
     settings: PluginSettings<RateLimitConfig>,
-    clock: ElapsedClock,
     buckets: Mutex<KeyedTokenBuckets<NodeId>>,
 }
 
@@ -78,7 +78,6 @@ impl RateLimit {
         Self {
             name: "rate_limit".into(),
             settings: PluginSettings::new(config),
-            clock: ElapsedClock::default(),
             buckets: Mutex::default(),
         }
     }
@@ -131,12 +130,12 @@ impl Plugin for RateLimit {
         let caller = call.context().unrecorded_caller().filter(|_| config.per_caller);
         let caller = caller.map(|caller| caller.id);
         let rate = config.rate();
-        let now = self.clock.nanos();
+        let now = Instant::now();
         let mut buckets = self.buckets.lock();
         buckets.take(caller, &rate, now).map_err(|wait| {
             // The wire format has microsecond resolution. Round up, so that a retry is not too
             // early.
-            let retry_after = Duration::from_micros(wait.div_ceil(1000));
+            let retry_after = Duration::from_micros(wait.as_nanos().div_ceil(1000) as u64);
             Refusal::Overloaded { retry_after }
         })
     }

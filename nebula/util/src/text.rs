@@ -49,55 +49,27 @@ pub fn is_hidden(c: char) -> bool {
         )
 }
 
-/// Decodes the contents of a file: UTF-8 with or without a byte order mark (BOM), or UTF-16 with a
-/// BOM, as PowerShell writes. All line endings are accepted.
+/// Decodes the contents of a file as UTF-8, without the byte order mark that some editors add.
 ///
 /// ```
 /// # extern crate nebula_util as macula;
 /// use macula::text::decode;
 /// assert_eq!(decode(b"\xef\xbb\xbfa = 1").unwrap(), "a = 1");
-/// assert_eq!(decode(b"\xff\xfea\0\n\0").unwrap(), "a\n");
 /// assert_eq!(decode(b"a\r\nb\xff").unwrap_err().to_string(), "line 2 is not UTF-8: save the file as UTF-8");
 /// ```
 ///
 /// # Errors
 ///
-/// Returns the first line that is not valid text.
+/// Returns the first line that is not UTF-8.
 pub fn decode(bytes: &[u8]) -> Result<String, NoText> {
-    let from_utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
-        let (pairs, rest) = bytes.as_chunks::<2>();
-        let mut text = String::with_capacity(pairs.len());
-        for c in char::decode_utf16(pairs.iter().map(|pair| unit(*pair))) {
-            text.push(c.map_err(|_| NoText::after_valid_prefix(&text))?);
-        }
-        if rest.is_empty() { Ok(text) } else { Err(NoText::after_valid_prefix(&text)) }
-    };
-    let text = match bytes {
-        [0xff, 0xfe, rest @ ..] => from_utf16(rest, u16::from_le_bytes)?,
-        [0xfe, 0xff, rest @ ..] => from_utf16(rest, u16::from_be_bytes)?,
-        _ => {
-            let bytes = bytes.trim_prefix(b"\xef\xbb\xbf");
-            let valid = |end| bytes.get(..end).and_then(|valid| str::from_utf8(valid).ok());
-            match str::from_utf8(bytes) {
-                Ok(text) => text.to_owned(),
-                Err(error) => {
-                    return Err(NoText::after_valid_prefix(
-                        valid(error.valid_up_to()).unwrap_or_default(),
-                    ));
-                }
-            }
-        }
-    };
-    // A null character indicates UTF-16 without a byte order mark, since no other text file
-    // contains one.
-    if let Some(offset) = text.find('\0') {
-        return Err(NoText::after_valid_prefix(text.get(..offset).unwrap_or_default()));
-    }
-    // Classic Mac OS line endings.
-    Ok(if text.contains('\r') && !text.contains('\n') { text.replace('\r', "\n") } else { text })
+    let text = str::from_utf8(bytes).map_err(|error| {
+        let valid = bytes.iter().take(error.valid_up_to());
+        NoText { line: valid.filter(|byte| **byte == b'\n').count() + 1 }
+    })?;
+    Ok(text.trim_prefix('\u{feff}').to_owned())
 }
 
-/// The error for a file that contains invalid text.
+/// The error for a file that is not UTF-8.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("line {line} is not UTF-8: save the file as UTF-8")]
 pub struct NoText {
@@ -105,18 +77,11 @@ pub struct NoText {
     pub line: usize,
 }
 
-impl NoText {
-    /// The bytes after `text` are invalid.
-    fn after_valid_prefix(text: &str) -> Self {
-        Self { line: text.matches('\n').count() + 1 }
-    }
-}
-
 /// A suffix for a syntax error at this byte offset, if its line has a space that only looks like one.
 pub fn space_hint(text: &str, offset: usize) -> &'static str {
-    let line_start = text.get(..offset).and_then(|it| it.rfind('\n')).map_or(0, |at| at + 1);
-    let line = text.get(line_start..).and_then(|it| it.lines().next()).unwrap_or_default();
-    if line.contains(|it: char| it.is_whitespace() && !it.is_ascii()) {
+    let line_start = text.get(..offset).and_then(|head| head.rfind('\n')).map_or(0, |at| at + 1);
+    let line = text.get(line_start..).and_then(|rest| rest.lines().next()).unwrap_or_default();
+    if line.contains(|c: char| c.is_whitespace() && !c.is_ascii()) {
         "; the line has a no-break space or a similar character, so retype its spaces"
     } else {
         ""
@@ -130,33 +95,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn decode_returns_the_same_text_for_all_encodings() {
-        let text = "name = \"Zoë 🦀\"\nnext = 1\n";
-        let utf16 = |unit: fn(u16) -> [u8; 2]| {
-            let units = std::iter::once(0xfeff).chain(text.encode_utf16());
-            units.flat_map(unit).collect::<Vec<u8>>()
-        };
-        let saved = [
-            text.as_bytes().to_vec(),
-            ["\u{feff}", text].concat().into_bytes(),
-            utf16(u16::to_le_bytes),
-            utf16(u16::to_be_bytes),
-            text.replace('\n', "\r").into_bytes(),
-        ];
-        for bytes in saved {
-            assert_eq!(decode(&bytes).as_deref(), Ok(text), "{bytes:?}");
-        }
+    fn decode_drops_only_the_byte_order_mark() {
+        let text = "name = \"Zoë 🦀\"\r\nnext = 1\n";
+        assert_eq!(decode(text.as_bytes()).as_deref(), Ok(text));
+        assert_eq!(decode(["\u{feff}", text].concat().as_bytes()).as_deref(), Ok(text));
         assert_eq!(decode(b"").as_deref(), Ok(""));
     }
 
     #[test]
     fn decode_error_names_the_invalid_line() {
-        let cases: [(&[u8], usize); 5] = [
+        let cases: [(&[u8], usize); 4] = [
             (b"a\nb\xff\n", 2),
-            (b"\xff\xfea\0\n\0\x00\xd8", 2),
-            (b"\xff\xfea\0\n", 1),
-            (b"a\0\n\0b\0", 1),
             (b"\xe9t\xe9", 1),
+            (b"\xff\xfea\0\n\0", 1),
+            (b"\xfe\xff\0a\0\n", 1),
         ];
         for (bytes, line) in cases {
             assert_eq!(decode(bytes), Err(NoText { line }), "{bytes:?}");

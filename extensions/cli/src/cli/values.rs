@@ -55,18 +55,9 @@ pub(crate) fn context_name(text: &str) -> Result<String, &'static str> {
 
 /// Parses seconds, or a number with a unit.
 pub(super) fn duration(text: &str) -> Result<Duration, &'static str> {
-    let (number, unit) = text.split_at(text.find(char::is_alphabetic).unwrap_or(text.len()));
-    let seconds = match unit {
-        "ms" => 0.001,
-        "" | "s" => 1.0,
-        "m" | "min" => 60.0,
-        "h" => 3600.0,
-        "d" => 86_400.0,
-        _ => f64::NAN,
-    };
-    let time =
-        number.trim().parse().map(|number: f64| Duration::try_from_secs_f64(number * seconds));
-    let time = time.ok().and_then(Result::ok).filter(|time| *time <= MAX_DURATION);
+    let unit = if text.contains(char::is_alphabetic) { "" } else { "s" };
+    let time = nebula_util::duration::parse(&[text, unit].concat());
+    let time = time.ok().filter(|time| *time <= MAX_DURATION);
     time.ok_or("expected a duration of at most one year, such as `500ms`, `30s`, `15m` or `2h`")
 }
 
@@ -105,7 +96,7 @@ mod tests {
         let times = ["90", "1.5m", "90 s", "90000ms"].map(duration);
         assert_eq!(times, [Ok(Duration::from_secs(90)); 4]);
         assert!(
-            ["", "-1", "m", "1e3", "inf", "5 weeks", "999d"]
+            ["", "-1", "m", "1e3", "inf", "5 sek", "999d"]
                 .iter()
                 .all(|text| duration(text).is_err())
         );

@@ -138,7 +138,7 @@ mod tests {
             der.clone(),
             pem.replace('\n', " \r\n  ").into(),
             pem.replace("CERTIFICATE", "NEW CERTIFICATE").into(),
-            format!("\u{feff}{pem}").encode_utf16().flat_map(u16::to_le_bytes).collect(),
+            format!("\u{feff}{pem}").into(),
         ] {
             let requested = RequestedKey::decode(&bytes).unwrap();
             assert_eq!(requested.subject_public_key_info(), key.subject_public_key_info());

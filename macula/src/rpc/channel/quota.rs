@@ -1,15 +1,14 @@
-//! Limits the calls and messages of a leaf at a hub, with the generic cell rate algorithm (GCRA).
+//! Limits the calls and control messages of a leaf at a hub, with one token bucket for each.
 //!
-//! A *leaf* is a node that reaches the cluster through one member, its *hub*. Each of the leaf's
-//! two rates is one timestamp, up to which the leaf has spent its allowance. A call or a control
-//! message advances that timestamp by its cost, such as 10 ms at 100 per second. It is rejected if
-//! the timestamp is already more than `BURST` ahead of the clock.
+//! A *leaf* is a node that reaches the cluster through one member, its *hub*. A request is rejected
+//! only while its bucket is overdrawn, so a request that is larger than the burst passes too.
 //!
 //! A leaf counts what its calls cost, so that it can pace its events to the rest of the quota.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
+use nebula_util::token_bucket::TokenBucket;
 use tokio::time::Instant;
 
 use super::Channel;
@@ -63,11 +62,11 @@ impl UnpacedCalls {
     }
 }
 
-/// The times until which the leaf has used up its rates.
-#[derive(Debug)]
+/// What the leaf has used of its rates.
+#[derive(Debug, Default)]
 pub(super) struct LeafQuota {
-    calls: Mutex<Instant>,
-    messages: Mutex<Instant>,
+    calls: Mutex<TokenBucket>,
+    messages: Mutex<TokenBucket>,
     /// The leaf has attached to this hub, and is not merely connected to it.
     is_attached: AtomicBool,
 }
@@ -91,11 +90,7 @@ impl Channel {
 
     /// Subjects the peer to the quota, until the connection closes.
     pub(super) fn enable_quota(&self) -> &LeafQuota {
-        self.quota.get_or_init(|| LeafQuota {
-            calls: Mutex::new(Instant::now()),
-            messages: Mutex::new(Instant::now()),
-            is_attached: AtomicBool::new(false),
-        })
+        self.quota.get_or_init(LeafQuota::default)
     }
 
     /// Marks the peer as a leaf of this hub, which stays so until the connection closes.
@@ -105,7 +100,7 @@ impl Channel {
     }
 
     pub(crate) fn has_attached_leaf(&self) -> bool {
-        self.quota.get().is_some_and(|it| it.is_attached.load(Relaxed))
+        self.quota.get().is_some_and(|quota| quota.is_attached.load(Relaxed))
     }
 
     /// Charges a control message, and returns whether it is within the quota.
@@ -116,8 +111,9 @@ impl Channel {
             Message::Trust(TrustMessage::Revocation(_)) => self.link.is_leaf,
             _ => false,
         };
-        is_free
-            || self.quota.get().is_none_or(|it| charge(&it.messages, MESSAGE_INTERVAL, now).is_ok())
+        let charge =
+            |quota: &LeafQuota| quota.messages.lock().try_overdraw(MESSAGE_INTERVAL, BURST, now);
+        is_free || self.quota.get().is_none_or(|quota| charge(quota).is_ok())
     }
 
     /// The calls per second that a leaf may make.
@@ -128,8 +124,9 @@ impl Channel {
     /// Charges this many more bytes to the call rate. That cannot fail, but may reject later calls.
     pub(crate) fn add_to_quota(&self, bytes: usize) {
         if let Some(quota) = self.quota.get() {
-            *quota.calls.lock() +=
+            let cost =
                 Duration::from_secs((bytes / BYTES_PER_CALL) as u64) / self.quota_rate().max(1);
+            quota.calls.lock().add_to_last_charge(cost);
         }
     }
 
@@ -142,16 +139,6 @@ impl Channel {
         if self.running.count() >= rate as usize {
             return Err(RETRY_AFTER);
         }
-        charge(&quota.calls, Duration::from_secs(request_cost(bytes)) / rate, now)
+        quota.calls.lock().try_overdraw(Duration::from_secs(request_cost(bytes)) / rate, BURST, now)
     }
-}
-
-/// Advances `used_until` by `cost`, or returns the time after which that will be allowed.
-fn charge(used_until: &Mutex<Instant>, cost: Duration, now: Instant) -> Result<(), Duration> {
-    let mut used_until = used_until.lock();
-    if *used_until > now + BURST {
-        return Err(*used_until - (now + BURST));
-    }
-    *used_until = now.max(*used_until) + cost;
-    Ok(())
 }

@@ -8,6 +8,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use nebula_util::discard::Discard as _;
+use nebula_util::token_bucket::TokenBucket;
 use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
@@ -59,7 +60,7 @@ struct DirectPeer {
     /// Ordered from oldest to newest. Usually there is only one.
     links: Vec<LinkToken>,
     /// The peer's remaining forwarding quota.
-    quota: Option<RelayQuota>,
+    quota: TokenBucket,
     /// When this node last forwarded a packet from or to the peer.
     last_forwarded_at: Option<Instant>,
 }
@@ -206,8 +207,7 @@ impl RelayTable {
         };
         let target = self.link_to(&to);
         let Some(sender) = self.nodes.get_mut(&from) else { return Forwarding::Drop };
-        let quota = sender.quota.get_or_insert_with(|| RelayQuota::new(bytes_per_second, now));
-        if !quota.take(bytes, bytes_per_second, now) {
+        if !try_charge(&mut sender.quota, bytes, bytes_per_second, now) {
             return Forwarding::Drop;
         }
         let Some((link, addr)) = target else {
@@ -254,38 +254,14 @@ impl RelayTable {
 
 /// The burst size of a quota, as the time for which unused bandwidth accumulates.
 const BURST: Duration = Duration::from_millis(100);
+/// The lower bound of the burst size, which is one large batch of packets.
+const MIN_BURST_BYTES: usize = 1 << 16;
 
-/// Token bucket for the bytes that a relay forwards for one node.
-#[derive(Debug)]
-pub(super) struct RelayQuota {
-    remaining: f64,
-    refilled_at: Instant,
-}
-
-impl RelayQuota {
-    /// Creates a full bucket.
-    pub(super) fn new(bytes_per_second: u64, now: Instant) -> Self {
-        Self { remaining: burst(bytes_per_second), refilled_at: now }
-    }
-
-    /// Takes `bytes` tokens, or returns `false` if there are too few. QUIC sees the drop as packet
-    /// loss and slows down.
-    pub(super) fn take(&mut self, bytes: usize, bytes_per_second: u64, now: Instant) -> bool {
-        let refill =
-            now.saturating_duration_since(self.refilled_at).as_secs_f64() * bytes_per_second as f64;
-        self.remaining = (self.remaining + refill).min(burst(bytes_per_second));
-        self.refilled_at = now;
-        let has_capacity = self.remaining >= bytes as f64;
-        if has_capacity {
-            self.remaining -= bytes as f64;
-        }
-        has_capacity
-    }
-}
-
-/// The bucket's capacity: at least one large batch of packets.
-fn burst(bytes_per_second: u64) -> f64 {
-    (bytes_per_second as f64 * BURST.as_secs_f64()).max(f64::from(1 << 16))
+/// Charges forwarded bytes to a node's quota, or returns `false` if they exceed it. QUIC sees the
+/// drop as packet loss and slows down.
+fn try_charge(quota: &mut TokenBucket, bytes: usize, bytes_per_second: u64, now: Instant) -> bool {
+    let cost = |bytes| Duration::from_secs_f64(bytes as f64 / bytes_per_second.max(1) as f64);
+    quota.try_take(cost(bytes), cost(MIN_BURST_BYTES).max(BURST), now).is_ok()
 }
 
 /// Active hole-punching searches and outstanding address requests.
@@ -456,12 +432,12 @@ mod tests {
     fn quota_passes_what_is_allowed_per_second_however_much_is_sent() {
         const RATE: u64 = 10 << 20;
         let (start, mut passed) = (Instant::now(), 0);
-        let mut quota = RelayQuota::new(RATE, start);
+        let mut quota = TokenBucket::default();
         for millis in 0..10_000 {
             let now = start + Duration::from_millis(millis);
             // Send at twice the rate limit.
             for _ in 0..20 {
-                passed += if quota.take(1100, RATE, now) { 1100 } else { 0 };
+                passed += if try_charge(&mut quota, 1100, RATE, now) { 1100 } else { 0 };
             }
         }
         let share = f64::from(passed) / (10 * RATE) as f64;

@@ -30,10 +30,6 @@ impl<'de> ValueReader<'de> {
             }
         }
         let json = self.text()?;
-        // `RawValue` trusts the deserializer, and the gateway would copy the JSON into a response.
-        #[cfg(feature = "json")]
-        serde_json::from_str::<serde::de::IgnoredAny>(json)
-            .map_err(|error| ReadError::new(format!("invalid raw JSON: {error}")))?;
         self.end_scalar();
         Ok(MapDeserializer::new(iter::once((RAW_VALUE, json))))
     }

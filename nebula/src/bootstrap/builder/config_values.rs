@@ -120,21 +120,6 @@ pub(super) struct HumanDuration(pub(super) Duration);
 impl<'de> Deserialize<'de> for HumanDuration {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let text = String::deserialize(deserializer)?;
-        let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
-        let (number, unit) = text.split_at(digits);
-        let unit = match unit {
-            "ms" => Some(1),
-            "s" => Some(1000),
-            "m" => Some(60 * 1000),
-            "h" => Some(60 * 60 * 1000),
-            _ => None,
-        };
-        let duration =
-            number.parse::<u64>().ok().zip(unit).and_then(|(n, unit)| n.checked_mul(unit));
-        duration.map(|duration| Self(Duration::from_millis(duration))).ok_or_else(|| {
-            de::Error::custom(
-                "invalid duration: expected an integer and `ms`, `s`, `m` or `h`, like `2s`",
-            )
-        })
+        nebula_util::duration::parse(&text).map(Self).map_err(de::Error::custom)
     }
 }

@@ -13,6 +13,7 @@
 
 use std::time::Duration;
 
+use nebula_util::token_bucket::TokenBucket;
 use tokio::time::Instant;
 
 /// The queue's part of the hub's burst.
@@ -39,10 +40,10 @@ pub(crate) fn quota_cost(events: usize, bytes: usize) -> f64 {
 pub(crate) struct Pacer {
     /// The calls per second in the reply to the last upload. `None` before the first.
     pub(crate) quota: Option<u32>,
-    /// Until when all traffic, including the queue, has used up the rate.
-    used_until: Option<Instant>,
-    /// Until when the small requests that went ahead have used up their share of it.
-    small_used_until: Option<Instant>,
+    /// The mirror of the hub's bucket. All traffic is charged to it, including the queue.
+    bucket: TokenBucket,
+    /// The share of the small requests that go ahead.
+    small_bucket: TokenBucket,
     /// The total cost of the traffic that has gone ahead of the queue.
     postponed: Duration,
     /// The cost of the calls that have exceeded their share, and are charged later.
@@ -62,15 +63,15 @@ impl Pacer {
     /// Charges a request of events that costs this many calls.
     pub(crate) fn reserve(&mut self, calls: f64, now: Instant) -> Reservation {
         let cost = self.cost(calls);
-        let debt = self.charge(cost, now);
+        let debt = self.bucket.debt(now);
+        self.bucket.charge(cost, now);
         // A request that is larger than the burst waits until there is no debt.
         let delay = (debt + cost.min(QUEUE_BURST)).saturating_sub(QUEUE_BURST);
 
-        let small_start = self.small_used_until.unwrap_or(now).max(now);
-        let small_delay = (small_start - now).saturating_sub(SMALL_BURST);
+        let small_delay = self.small_bucket.debt(now).saturating_sub(SMALL_BURST);
         if calls <= MAX_SMALL_COST && small_delay < delay {
             let floor = if calls < MIN_BATCHED_COST { MIN_SMALL_INTERVAL } else { Duration::ZERO };
-            self.small_used_until = Some(small_start + (2 * cost).max(floor));
+            self.small_bucket.charge((2 * cost).max(floor), now);
             self.postponed += cost;
             return Reservation { due: now + small_delay, postponed: None };
         }
@@ -92,7 +93,7 @@ impl Pacer {
 
         self.uncharged_calls = owed.saturating_sub(cost);
         self.postponed += cost;
-        self.charge(cost, now);
+        self.bucket.charge(cost, now);
     }
 
     /// The hub's bucket is empty, for example after one large call, of which `charge_calls` has
@@ -111,13 +112,6 @@ impl Pacer {
 
     fn cost(&self, calls: f64) -> Duration {
         Duration::from_secs_f64(calls / f64::from(self.quota.unwrap_or(DEFAULT_QUOTA).max(1)))
-    }
-
-    /// Returns the debt before this charge.
-    fn charge(&mut self, cost: Duration, now: Instant) -> Duration {
-        let start = self.used_until.unwrap_or(now).max(now);
-        self.used_until = Some(start + cost);
-        start - now
     }
 }
 

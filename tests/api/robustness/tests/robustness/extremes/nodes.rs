@@ -47,7 +47,7 @@ async fn with_file(w: &mut World, keys: &[&str], value: &str) -> Outcome {
 }
 
 fn file_time(x: Extreme) -> String {
-    format!("'{}ms'", x.u64())
+    format!("'{}s {}ms'", x.u64() / 1000, x.u64() % 1000)
 }
 
 /// Makes a call over the faulty network, and one after the faults are gone.
