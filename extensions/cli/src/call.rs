@@ -7,9 +7,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use nebula::bridging::any_cluster;
-use nebula::call::{KEY_HEADER, RawCall, TRACEPARENT_HEADER};
+use nebula::call::{KEY_HEADER, RawCall};
 use nebula::codec::Wire;
+use nebula::extend::bridging::any_cluster;
+use nebula::extend::work::TRACEPARENT_HEADER;
 use nebula::nodes::{MethodDescription, ServiceDescription};
 use nebula::{CallError, Node};
 use serde_json::Value;
@@ -170,7 +171,9 @@ async fn describe_on_leaves(
     call: &CallCommand,
 ) -> Result<Option<ServiceDescription>, CommandError> {
     let request = node.call_raw(&call.method.service, &call.method.method, Value::Null).leaves();
-    match with_options(request, call).timeout(DESCRIBE_TIMEOUT).describe().await {
+    match nebula::extend::inspect::describe(with_options(request, call).timeout(DESCRIBE_TIMEOUT))
+        .await
+    {
         Ok(service) => Ok(Some(service)),
         // The call itself reports why, and has an entry for each named leaf.
         Err(CallError::NoProvider(_)) => Ok(None),

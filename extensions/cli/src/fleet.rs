@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use macula::fleet::HUB;
-use nebula::bridging::any_cluster;
 use nebula::diagnostics::Departure;
+use nebula::extend::bridging::any_cluster;
 use nebula::nodes::{LeafInfo, Leaves, ServiceDescription};
 use nebula::{CallError, Node, Selector};
 use serde::Serialize;
@@ -201,5 +201,5 @@ pub(crate) async fn describe(
         needed.is_some_and(|it| !node.mesh().is_granted(node.id(), it))
     };
     let method = methods.iter().min_by_key(is_denied).map_or("", String::as_str);
-    node.call_raw(service, method, Value::Null).leaves().describe().await
+    nebula::extend::inspect::describe(node.call_raw(service, method, Value::Null).leaves()).await
 }

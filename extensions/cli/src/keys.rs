@@ -1,7 +1,7 @@
 //! The `keys` command, which lists the actors of a keyed service.
 
 use futures_util::{StreamExt as _, stream};
-use nebula::bridging::{CLUSTERS_METADATA, any_cluster};
+use nebula::extend::bridging::{CLUSTERS_METADATA, any_cluster};
 use nebula::{CallError, Node};
 use serde_json::json;
 

@@ -17,9 +17,9 @@ use futures_util::{StreamExt as _, stream};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use macula::discard::Discard as _;
 use nebula::diagnostics::{
-    ClusterHistory, Departure, IncidentKind, NodeReport, ServiceRoster, is_internal_service,
-    machine_with_majority,
+    ClusterHistory, Departure, IncidentKind, NodeReport, is_internal_service,
 };
+use nebula::extend::inspect::{ServiceRoster, machine_with_majority};
 use nebula::lock::HeldLock;
 use nebula::nodes::{NodeId, NodeInfo};
 use nebula::trust::{Revocation, TrustStatus};
@@ -346,7 +346,9 @@ pub(crate) async fn rosters(
     let (any, services) = (Selector::any(), services.into_iter());
     let services = services.filter(|name| !is_internal_service(name));
     let mut rosters = Vec::new();
-    for roster in join_all(services.map(|name| node.cluster().roster(name, &any))).await {
+    for roster in
+        join_all(services.map(|name| nebula::extend::inspect::roster(node, name, &any))).await
+    {
         // The roster of all nodes is replaced by narrower ones, if there are selectors for them.
         let mut selectors = Vec::from_iter(roster.groups.iter().map(nebula::nodes::tag));
         // Without the contract's selector, the nodes of all roles in the topology would count.
@@ -355,7 +357,7 @@ pub(crate) async fn rosters(
         }
 
         for selector in &selectors {
-            rosters.push(node.cluster().roster(&roster.service, selector).await);
+            rosters.push(nebula::extend::inspect::roster(node, &roster.service, selector).await);
         }
         if selectors.is_empty() {
             rosters.push(roster);

@@ -165,7 +165,7 @@ fn command_error(error: VoterError) -> CommandError {
 }
 
 fn denied_voters_message(node: &Node) -> Option<String> {
-    let ignored = node.mesh().ignored_providers(nebula::lock::contract::SERVICE);
+    let ignored = node.mesh().ignored_providers(nebula::extend::locks::SERVICE);
     Some(format!("the policy ignores the voters: {}", ignored.first()?))
 }
 

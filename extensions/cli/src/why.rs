@@ -87,7 +87,7 @@ pub(crate) async fn why(
     let from_contract = contract_selector(&responses, method).filter(|_| on.is_none());
     let on = on.or(from_contract.as_ref());
     let selector = on.cloned().unwrap_or_else(Selector::any);
-    let roster = node.cluster().roster(&method.service, &selector).await;
+    let roster = nebula::extend::inspect::roster(node, &method.service, &selector).await;
 
     // A keyed call does not cross a bridge unless it names the other cluster.
     let stays_local = is_keyed_and_imported(node, &method.service).await;
@@ -240,8 +240,10 @@ async fn why_leaves(
 ) -> CommandResult {
     let name = format!("{}.{}", method.service, method.method);
     let call = node.call_raw(&method.service, &method.method, json!([])).leaves();
-    let targets =
-        on.into_iter().fold(call, |call, selector| call.on(selector)).leaf_targets().await;
+    let targets = nebula::extend::inspect::leaf_targets(
+        &on.into_iter().fold(call, |call, selector| call.on(selector)),
+    )
+    .await;
 
     let eligible = Vec::from_iter(targets.nodes.iter().map(|leaf| leaf.name.to_string()));
     let others = Vec::from_iter(targets.missing.iter().map(|name| {
@@ -268,7 +270,7 @@ async fn why_leaves(
 }
 
 async fn is_keyed_and_imported(node: &Node, service: &str) -> bool {
-    if node.cluster().instances(&nebula::bridging::any_cluster(service)).is_empty() {
+    if node.cluster().instances(&nebula::extend::bridging::any_cluster(service)).is_empty() {
         return false;
     }
     let described = timeout(REPORTS_TIMEOUT, node.cluster().describe(service)).await;

@@ -173,7 +173,10 @@ impl BridgeBuilder {
         warn_if_audience_unauthenticated(&outer, [&services, &events]);
 
         let state = Arc::new(BridgeState {
-            usages: UsageTable::new(quota, nebula::bridging::has_overload_protection(&inner)),
+            usages: UsageTable::new(
+                quota,
+                nebula::extend::bridging::has_overload_protection(&inner),
+            ),
             cluster,
             inner,
             outer,

@@ -12,7 +12,7 @@ use std::time::Duration;
 use macula::directory::{MAX_METADATA, MAX_METADATA_KEY_BYTES, MAX_METADATA_VALUE_BYTES, View};
 use macula::text::is_hidden;
 use macula::{IncidentCause, IncidentKind};
-use nebula::bridging::BRIDGE_METHOD;
+use nebula::extend::bridging::BRIDGE_METHOD;
 use tokio::time::Instant;
 
 use crate::audience::is_offered_to;

@@ -15,7 +15,7 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use macula::Mesh;
 use macula::directory::MAX_METHODS;
-use nebula::bridging::UNRESPONSIVE_MARKER;
+use nebula::extend::bridging::UNRESPONSIVE_MARKER;
 use nebula_util::discard::Discard as _;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};

@@ -15,11 +15,11 @@ use futures_util::future::BoxFuture;
 use macula::rpc::admission::Gate;
 use macula::rpc::{Handled, Handler, HandlerError, HandlerFuture, Incoming, Method, Service};
 use nebula::Status;
-use nebula::bridging::{
+use nebula::extend::bridging::TURNS_HEADER;
+use nebula::extend::bridging::{
     CLUSTERS_METADATA, Hop, KNOWN_CLUSTERS_METADATA, Target, VERSION_HEADER, VERSIONS_METADATA,
     VIA_HEADER, method_id, ordered_key,
 };
-use nebula::call::TURNS_HEADER;
 use nebula::nodes::VersionRequirement;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;

@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use macula::directory::NodeRecord;
 use macula::text::is_hidden;
-use nebula::bridging::{BRIDGE_METHOD, CLUSTERS_METADATA, in_cluster};
 use nebula::diagnostics::is_internal_service;
+use nebula::extend::bridging::{BRIDGE_METHOD, CLUSTERS_METADATA, in_cluster};
 
 use crate::audience::Audience;
 use crate::error::BridgeError;

@@ -17,7 +17,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use macula::directory::{
     MAX_METADATA_VALUE_BYTES, MAX_VERSION_BYTES, NodeRecord, NodeStatus, ServiceRecord, View,
 };
-use nebula::bridging::{UNRESPONSIVE_MARKER, any_cluster, in_cluster, method_id, versions_of};
+use nebula::extend::bridging::{
+    UNRESPONSIVE_MARKER, any_cluster, in_cluster, method_id, versions_of,
+};
 use nebula::nodes::NodeId;
 
 use crate::audience::{Audience, is_offered_to};

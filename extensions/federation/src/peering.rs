@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use macula::Mesh;
 use macula::directory::{MAX_METADATA_VALUE_BYTES, NodeRecord};
-use nebula::bridging::BRIDGE_METHOD;
+use nebula::extend::bridging::BRIDGE_METHOD;
 
 use crate::names::{AllowList, outer_cluster_of};
 use crate::wire_keys::IMPORTS_METADATA;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use macula::sync::Mutex;
-use nebula::bridging::method_id;
+use nebula::extend::bridging::method_id;
 use tokio::time::{Instant, sleep};
 
 pub(crate) use self::actors::ActorCall;

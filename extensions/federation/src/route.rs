@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use macula::Mesh;
 use macula::directory::{Provider, View};
-use nebula::bridging::{DrainGuard, Forwarder, Target, forwarder, method_id, versions_of};
+use nebula::extend::bridging::{DrainGuard, Forwarder, Target, forwarder, method_id, versions_of};
 use nebula::nodes::{NodeId, VersionRequirement};
 
 use crate::audience::Audience;

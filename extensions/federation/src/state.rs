@@ -7,7 +7,7 @@ use macula::rpc::admission::Gate;
 use macula::rpc::{Handler, HandlerError, HandlerFuture, Incoming, Method, Service};
 use macula::{IncidentCause, IncidentKind};
 use nebula::Node;
-use nebula::bridging::{BRIDGE_METHOD, CLUSTERS_METADATA, method_id};
+use nebula::extend::bridging::{BRIDGE_METHOD, CLUSTERS_METADATA, method_id};
 use nebula::nodes::NodeId;
 use tokio_util::sync::CancellationToken;
 

@@ -4,6 +4,7 @@ use axum::extract::State;
 use axum::http::{StatusCode, Uri};
 use axum::routing::get;
 use axum::{Extension, Router};
+use nebula::extend::NodeExt as _;
 use nebula::server::ServiceState;
 use nebula::{Node, ServiceHandle};
 

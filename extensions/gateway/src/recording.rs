@@ -12,10 +12,10 @@ use axum::http::{HeaderValue, StatusCode};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::Response;
 use axum::routing::MethodRouter;
-use nebula::call::TRACEPARENT_HEADER;
 use nebula::call::TraceContext;
 use nebula::diagnostics::WorkKind;
-use nebula::diagnostics::recording::{WorkMeter, WorkOutcome, WorkStart, meter, new_trace};
+use nebula::extend::work::TRACEPARENT_HEADER;
+use nebula::extend::work::{WorkMeter, WorkOutcome, WorkStart, meter, new_trace};
 use nebula::{Node, Status};
 use tracing::Instrument as _;
 

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use nebula::Context;
-use nebula::call::JOB_HEADER;
+use nebula::extend::jobs::JOB_HEADER;
 use nebula::server::ReplyHeaderError;
 
 use crate::JobId;
@@ -96,7 +96,7 @@ impl<'a> CurrentJob<'a> {
         let mut sent = self.cx.reply_header(JOB_HEADER, decision);
         // The decision takes priority over the handler's other reply headers.
         if let Err(ReplyHeaderError::Bounds(_)) = sent {
-            self.cx.clear_reply_headers();
+            nebula::extend::jobs::clear_reply_headers(&self.cx);
             sent = self.cx.reply_header(JOB_HEADER, decision);
         }
 

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use nebula::diagnostics::WorkKind;
-use nebula::diagnostics::recording::{self, WorkMeter};
+use nebula::extend::work;
+use nebula::extend::work::WorkMeter;
 
 use crate::admin::JobState;
 use crate::error::JobsError;
@@ -22,7 +23,7 @@ fn labels(queue: &Queue, method: Option<&str>) -> Vec<(&'static str, String)> {
 }
 
 pub(crate) fn meter(queue: &Queue, method: &str) -> Arc<WorkMeter> {
-    recording::meter(&queue.node, WorkKind::Job, method)
+    work::meter(&queue.node, WorkKind::Job, method)
 }
 
 pub(crate) fn added(queue: &Queue, method: &str) {

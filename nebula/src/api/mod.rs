@@ -1,9 +1,8 @@
 //! The public paths that differ from the folders. Each file is one module of the API: its
 //! documentation, and a list of its items.
 
-#[doc(hidden)]
-pub mod bridging;
 pub mod config;
+pub mod extend;
 #[cfg(feature = "actors")]
 pub mod keyed;
 #[cfg(feature = "locks")]

@@ -37,9 +37,6 @@ pub use crate::contract::info::policy::{Policy, UnknownPolicy};
 #[cfg(feature = "json")]
 pub use crate::contract::info::schemas::MethodSchemas;
 pub use crate::contract::info::sticky_key::StickyKey;
-#[cfg(all(feature = "fleets", feature = "json"))]
-#[doc(hidden)]
-pub use crate::fleets::leaf_targets::LeafTargets;
 #[cfg(feature = "fleets")]
 pub use crate::fleets::leaves::{LeafInfo, Leaves};
 #[cfg(feature = "fleets")]

@@ -74,8 +74,7 @@ impl Node {
     }
 
     /// Whether the shutdown rejects new work. With a voter, that starts before the mesh drains.
-    #[doc(hidden)]
-    pub fn has_stopped_admitting(&self) -> bool {
+    pub(crate) fn has_stopped_admitting(&self) -> bool {
         self.server().grace_deadline.get().is_some() || self.mesh().is_draining()
     }
 

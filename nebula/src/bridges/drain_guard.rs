@@ -9,7 +9,7 @@ use crate::node::Node;
 ///
 /// ```
 /// # fn example(node: &nebula::Node) {
-/// let work = nebula::bridging::DrainGuard::new(node);
+/// let work = nebula::extend::bridging::DrainGuard::new(node);
 /// if node.is_drained() {
 ///     drop(work);
 /// }

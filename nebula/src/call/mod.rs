@@ -95,7 +95,3 @@ pub use crate::contract::info::Stragglers;
 pub use crate::contract::info::method::SignatureKey;
 pub use crate::contract::payload::method::Idempotent;
 pub use crate::contract::wire_keys::KEY_HEADER;
-#[doc(hidden)]
-pub use crate::contract::wire_keys::{
-    EXCLUSIVE_METADATA, JOB_HEADER, TRACEPARENT_HEADER, TRACESTATE_HEADER, TURNS_HEADER,
-};

@@ -22,11 +22,9 @@ pub(crate) const ERRORS_HEADER: &str = "nebula-errors";
 pub(crate) const REFLECT_HEADER: &str = "nebula-reflect";
 
 /// The header with the parent span of a call.
-#[doc(hidden)]
 pub const TRACEPARENT_HEADER: &str = "traceparent";
 
 /// The header with the vendor data of a trace, which accompanies [`TRACEPARENT_HEADER`].
-#[doc(hidden)]
 pub const TRACESTATE_HEADER: &str = "tracestate";
 
 /// In a request, asks for the run time of the method and for [`LOAD_HEADER`]. In the reply, carries
@@ -57,7 +55,6 @@ pub(crate) const STORED_HEADER: &str = "nebula-stored";
 
 /// In a request, the header with the id and the attempt of a background job. In the reply, the
 /// handler's decision to discard or snooze the job.
-#[doc(hidden)]
 pub const JOB_HEADER: &str = "nebula-job";
 
 /// The metadata key for the module path of a service's trait.
@@ -72,13 +69,11 @@ pub(crate) const MODULE_METADATA: &str = "nebula.module";
 pub const KEY_HEADER: &str = "nebula-key";
 
 /// The header with hashes of the actors that are waiting for this call.
-#[doc(hidden)]
 pub const TURNS_HEADER: &str = "nebula-turns";
 
 /// The metadata key that marks a keyed service as exclusive. Callers use it when they assign actor
 /// keys to nodes.
-#[doc(hidden)]
-pub const EXCLUSIVE_METADATA: &str = "nebula-exclusive";
+pub(crate) const EXCLUSIVE_METADATA: &str = "nebula-exclusive";
 
 // Locks and shared state
 
@@ -135,28 +130,24 @@ pub(crate) const ORIGIN_HEADER: &str = "nebula-origin";
 // Bridges
 
 /// Metadata key of a bridged service. The value is a comma-separated list of the clusters that
-/// serve it. For [`BRIDGE_METHOD`](crate::bridging::BRIDGE_METHOD), it is the bridge's local cluster.
+/// serve it. For [`BRIDGE_METHOD`](crate::extend::bridging::BRIDGE_METHOD), it is the bridge's local cluster.
 pub const CLUSTERS_METADATA: &str = "nebula.clusters";
 
 /// Metadata key of a bridged service whose instances have different versions. The value is a
 /// comma-separated list of these versions.
-#[doc(hidden)]
 pub const VERSIONS_METADATA: &str = "nebula.versions";
 
-/// Metadata key of a service offered for [any cluster](crate::bridging::any_cluster). The value is
+/// Metadata key of a service offered for [any cluster](crate::extend::bridging::any_cluster). The value is
 /// the number of clusters that the bridge knows to export it, including those that are unreachable
 /// now.
-#[doc(hidden)]
 pub const KNOWN_CLUSTERS_METADATA: &str = "nebula.known";
 
 /// The header with the caller's version requirement, by which bridges choose a node.
-#[doc(hidden)]
 pub const VERSION_HEADER: &str = "nebula-version";
 
 /// The header with the comma-separated hexadecimal types keys of the nodes that may get a call that
 /// is encoded with field names.
-#[doc(hidden)]
-pub const READABLE_TYPES_HEADER: &str = "nebula-reads";
+pub(crate) const READABLE_TYPES_HEADER: &str = "nebula-reads";
 
 /// Header that lists the clusters that a call has been forwarded from, in order and
 /// comma-separated. Nested calls made by a handler inherit it.
@@ -165,5 +156,5 @@ pub const VIA_HEADER: &str = "nebula-via";
 /// The header with a hash of the method of each cast that has started a new [`VIA_HEADER`] list.
 pub(crate) const CASTS_HEADER: &str = "nebula-casts";
 
-/// The header with the [`CallHints`](crate::bridging::CallHints) of a call to a bridge.
-pub const HINTS_HEADER: &str = "nebula-bridge";
+/// The header with the `CallHints` of a call to a bridge.
+pub(crate) const HINTS_HEADER: &str = "nebula-bridge";

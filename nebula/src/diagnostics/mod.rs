@@ -28,9 +28,7 @@ mod metrics;
 pub(crate) mod monitor;
 mod node;
 pub(crate) mod quorums;
-#[doc(hidden)]
-pub mod recording;
-mod roster;
+pub(crate) mod roster;
 mod service;
 mod snapshot;
 
@@ -50,7 +48,5 @@ pub use crate::node::report::{
 pub use crate::observe::calls::report::{FailedCall, FailureCause, OutgoingCalls, Symptom};
 pub use crate::observe::report::{WorkCounts, WorkKind, WorkReport, WorkSample, WorkSamples};
 pub use crate::observe::rules::WorkCondition;
-#[doc(hidden)]
-pub use quorums::machine_with_majority;
-pub use roster::{MemberState, ServiceRoster};
+pub use roster::MemberState;
 pub(crate) use service::{DiagnosticsService, NodeCell};

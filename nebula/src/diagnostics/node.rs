@@ -75,8 +75,7 @@ impl ClusterHandle<'_> {
     /// # Errors
     ///
     /// Returns the usual call errors.
-    #[doc(hidden)]
-    pub async fn leaf_certificates(
+    pub(crate) async fn leaf_certificates(
         self,
         hub: NodeId,
         name: &str,

@@ -82,7 +82,6 @@ pub(crate) fn quorums(node: &Node) -> Vec<QuorumReport> {
 
 /// The machine that runs `required` of these members, if they are a majority of `total`. A cluster
 /// on a single machine has none, because nothing can be spread there.
-#[doc(hidden)]
 pub fn machine_with_majority(
     nodes: &Nodes,
     members: &[String],

@@ -32,7 +32,6 @@ pub struct ServiceRoster {
     /// the remedies. `None` if there are none.
     pub absences: Option<String>,
     /// Whether a live member [resynchronizes](crate::plugin::Plugin::resync).
-    #[doc(hidden)]
     pub resyncs: bool,
 }
 
@@ -52,8 +51,7 @@ impl ClusterHandle<'_> {
     /// Returns the matching members of a service, after waiting briefly for what this node lacks.
     ///
     /// This method is cancel safe.
-    #[doc(hidden)]
-    pub async fn roster(self, service: &str, selector: &Selector) -> ServiceRoster {
+    pub(crate) async fn roster(self, service: &str, selector: &Selector) -> ServiceRoster {
         let roster = settled_roster(self.0.calling_node(), service, selector);
         let roster = self.0.run_in_runtime(Box::pin(roster)).await;
         let members = roster.nodes.members.iter();

@@ -6,7 +6,6 @@
 // `topic/` and `subscribing/`, or through `groups/` and `workers/`, and ends in `outcomes/`.
 // `docs/internals/architecture.md` lists which part may import which.
 
-pub(crate) mod bridging;
 mod contract;
 mod error;
 mod event;
@@ -14,7 +13,7 @@ pub(crate) mod feature;
 #[cfg(feature = "fuzzing")]
 pub(crate) mod fuzz;
 mod groups;
-mod imports;
+pub(crate) mod imports;
 pub(crate) mod leaves;
 mod node;
 mod outcomes;
@@ -28,15 +27,13 @@ mod subscribing;
 #[cfg(test)]
 mod tests;
 pub(crate) mod tools;
-mod topic;
-mod wire;
+pub(crate) mod topic;
+pub(crate) mod wire;
 mod workers;
 
 pub use crate::node::support::key::IntoKey;
 pub use error::{NotReceived, PublishError, SameName, SubscribeError};
 pub use event::{Event, EventInfo, KeyedEvent, NoKey, TextKey};
-pub use imports::logic::opaque_event::OpaqueEvent;
-pub use imports::opaque::OpaqueEvents;
 pub use outcomes::missed::{Missed, MissedReason};
 pub use publishing::publish::{Publish, Publishing};
 #[cfg(feature = "json")]

@@ -31,8 +31,7 @@ impl<V: Wire> RawCall<'_, V> {
     /// # Cancel safety
     ///
     /// Dropping the future has no effect.
-    #[doc(hidden)]
-    pub fn leaf_targets(&self) -> BoxFuture<'static, LeafTargets> {
+    pub(crate) fn leaf_targets(&self) -> BoxFuture<'static, LeafTargets> {
         self.inspect(leaf_targets)
     }
 }

@@ -37,7 +37,6 @@ pub struct Leaves {
     /// A hub that has not found the cluster of its seeds is here too.
     pub missing_hubs: BTreeMap<String, String>,
     /// For the CLI: those of the `missing_hubs` that were lost at a time that the hubs do not give.
-    #[doc(hidden)]
     pub long_lost_hubs: BTreeSet<String>,
     /// The names of the attached leaves whose identity key a second device uses, as after cloning a
     /// disk image. Calls reach only one of the two. A clone is noticed within 40 s, and listed for

@@ -136,7 +136,6 @@ impl fmt::Display for NotLeading {
 }
 
 /// The lock service, served by each Raft voter. All requests are idempotent.
-#[doc(hidden)]
 // Long polls must leave capacity for renewals.
 #[service(global, name = "nebula.locks", max_concurrent = 30_000)]
 pub trait LockVoters {

@@ -6,8 +6,7 @@
 // and finds the Raft leader. Singletons and `periodic` jobs build on locks.
 
 mod acquire;
-#[doc(hidden)]
-pub mod contract;
+pub(crate) mod contract;
 mod error;
 mod holder;
 mod node;

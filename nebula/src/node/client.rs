@@ -12,7 +12,7 @@ use serde_json::value::RawValue;
 use crate::call::client::handle::Handle;
 #[cfg(feature = "json")]
 use crate::call::client::raw::RawCall;
-use crate::call::client::stored::{ConcurrencyLimits, StoredCall};
+use crate::call::client::stored::StoredCall;
 use crate::call::error::CallError;
 use crate::call::error::candidate_report::CandidateReport;
 use crate::call::method::CalledMethod;
@@ -170,39 +170,6 @@ impl StoredCall {
         headers: &[(&str, &str)],
     ) -> (Result<(), CallError<String>>, Headers) {
         self.call_via(node.calling_node(), timeout, headers).await
-    }
-
-    /// Like [`timeout`](Self::timeout), but if neither the call nor its client set a timeout,
-    /// prefers the one in `node`'s version of the contract.
-    #[doc(hidden)]
-    pub fn timeout_on(&self, node: &Node) -> Duration {
-        self.timeout_under(node.contracts().find(self.service(), self.method()))
-    }
-
-    /// The method's limits in `node`'s version of the contract. If the node neither serves nor
-    /// calls the service, the limits at the time when the call was stored.
-    #[doc(hidden)]
-    pub fn limits_on(&self, node: &Node) -> ConcurrencyLimits {
-        self.limits_under(node.contracts().find(self.service(), self.method()))
-    }
-}
-
-impl Node {
-    /// What running and queued calls leave of the `max_concurrent` limits of a method that this
-    /// node serves. `service` and `method` are wire names.
-    ///
-    /// `None` if the node does not accept calls of the method now, or if the service is keyed.
-    #[doc(hidden)]
-    pub fn spare_concurrency(&self, service: &str, method: &str) -> Option<ConcurrencyLimits> {
-        let served = self.calling_node().slots.served(service)?;
-        let info = Some(served.info()).filter(|info| !served.is_closed() && !info.is_keyed())?;
-        let method = info.methods().iter().find(|candidate| candidate.method_name() == method)?;
-        let gate = served.gate(method.position());
-        let spare = |limit: u32, load: usize| (limit as usize).saturating_sub(load) as u32;
-        Some(ConcurrencyLimits {
-            method: method.concurrency().map(|limit| spare(limit, gate.running() + gate.queued())),
-            service: info.concurrency().map(|limit| spare(limit, served.load())),
-        })
     }
 }
 

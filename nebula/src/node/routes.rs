@@ -154,18 +154,6 @@ impl Node {
         self.calling_node().current_topology().map(|declared| Arc::clone(&declared.topology))
     }
 
-    /// Whether this node is [isolated](macula::Mesh::is_isolated), and declares a replica count or is
-    /// a member of its topology.
-    #[doc(hidden)]
-    pub fn is_isolated_replica(&self) -> bool {
-        let is_named = || self.topology().is_some_and(|nodes| nodes.contains(self.name()));
-        let has_count = || {
-            let Some(record) = self.mesh().record(&self.id()) else { return false };
-            record.standings().iter().any(|standing| standing.replicas > 0)
-        };
-        self.mesh().is_isolated() && (has_count() || is_named())
-    }
-
     /// Replaces the topology, or sets the first one. Calls in flight keep the previous topology.
     ///
     /// The topology is validated as in [`start`](crate::NodeBuilder::start) and takes effect

@@ -143,8 +143,10 @@ async fn oversized_event_entry_or_stored_call_is_rejected_with_its_length() {
 
     let blobs = BlobsClient::new(&node);
     let store = || StoredCall::try_from(blobs.put(blob(length)));
-    assert_rejected(MAX_EVENT, "10486", async { StoredCall::with_size_limit(MAX_EVENT, store) })
-        .await;
+    assert_rejected(MAX_EVENT, "10486", async {
+        nebula::extend::jobs::with_size_limit(MAX_EVENT, store)
+    })
+    .await;
 
     let map = node.shared(Key::<Map<String, Blob>>::new("blobs"));
     let insert = async { map.insert("a", blob(100 * MAX_SHARED_VALUE)) };

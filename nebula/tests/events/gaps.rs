@@ -1,6 +1,6 @@
 //! Losses before a publisher's first batch, and after its last one.
 
-use nebula::pubsub::OpaqueEvents;
+use nebula::extend::events::OpaqueEvents;
 use nebula::testing::{Cluster, ms};
 use tokio::time::sleep;
 

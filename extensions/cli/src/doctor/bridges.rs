@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use macula::directory::ServiceRecord;
 use nebula::Node;
-use nebula::bridging::{CLUSTERS_METADATA, IMPORTS_PREFIX, in_cluster};
 use nebula::diagnostics::is_internal_service;
+use nebula::extend::bridging::{CLUSTERS_METADATA, IMPORTS_PREFIX, in_cluster};
 
 use super::finding::{Finding, notice, passed};
 use super::ids::FindingId;

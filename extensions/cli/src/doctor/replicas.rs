@@ -6,7 +6,8 @@
 
 use std::collections::BTreeMap;
 
-use nebula::diagnostics::{MemberState, ServiceRoster};
+use nebula::diagnostics::MemberState;
+use nebula::extend::inspect::ServiceRoster;
 
 use super::causes::Subject;
 use super::finding::{Finding, notice, problem};

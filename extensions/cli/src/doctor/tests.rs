@@ -223,7 +223,7 @@ fn lost_node_is_a_problem_unless_transient_replaced_or_forgotten() {
 #[test]
 fn lost_node_that_a_roster_counts_is_not_called_replaced() {
     let mut snapshot = snapshot(json!({}), vec![departure("c", json!({ "replaced_by": "b" }))]);
-    let mut roster = nebula::diagnostics::ServiceRoster::default();
+    let mut roster = nebula::extend::inspect::ServiceRoster::default();
     roster.service = "Users".into();
     roster.members.push(("c".into(), nebula::diagnostics::MemberState::Lost, 0));
     snapshot.rosters.push(roster);

@@ -127,7 +127,7 @@ impl<'a> Rollout<'a> {
 
         let check = self.node.call_raw(service, method, json!([]));
         let why = if self.targets.are_leaves {
-            check.leaves().leaf_targets().await.why
+            nebula::extend::inspect::leaf_targets(&check.leaves()).await.why
         } else {
             check.available_nodes().is_empty().then(|| check.why())
         };

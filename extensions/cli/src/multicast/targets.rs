@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use nebula::call::NodeRef;
-use nebula::diagnostics::ServiceRoster;
+use nebula::extend::inspect::ServiceRoster;
 use nebula::{Node, Selector};
 
 use super::Request;
@@ -30,8 +30,11 @@ impl Targets {
         if command.multicast.is_multicast() {
             missing.extend(request.missing_nodes().await);
             if command.among().is_empty() {
-                let selector = request.selector().cloned().unwrap_or_else(Selector::any);
-                roster = node.cluster().roster(&command.method.service, &selector).await;
+                let selector = nebula::extend::inspect::selector(&request)
+                    .cloned()
+                    .unwrap_or_else(Selector::any);
+                roster =
+                    nebula::extend::inspect::roster(node, &command.method.service, &selector).await;
             }
         }
         Self {
@@ -45,7 +48,7 @@ impl Targets {
     }
 
     pub(super) async fn leaves(request: &Request<'_>) -> Self {
-        let found = request.leaf_targets().await;
+        let found = nebula::extend::inspect::leaf_targets(&request).await;
         Self {
             are_leaves: true,
             nodes: found.nodes,

@@ -249,7 +249,9 @@ async fn hidden_peers(
     let status = timeout(REPORT_TIMEOUT, node.cluster().report(member)).await.ok()?.ok()?.trust?;
     let mut peers = status.hidden_peers?;
     if status.omitted_leaves > 0 {
-        for (certificate, holders) in node.cluster().leaf_certificates(member, name).await.ok()? {
+        for (certificate, holders) in
+            nebula::extend::inspect::leaf_certificates(node, member, name).await.ok()?
+        {
             peers.extend(holders.into_iter().map(|holder| (holder, certificate.clone())));
         }
     }

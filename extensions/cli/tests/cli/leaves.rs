@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use macula::MemoryNetwork;
 use macula::rpc::{DeadlineBudget, Headers, LEAF_DENIAL, Request, RpcError};
-use nebula::bridging::method_id;
 use nebula::call::Executed;
+use nebula::extend::bridging::method_id;
 use nebula::plugins::Authorize;
 use nebula::prelude::*;
 use nebula::shared::{Counter, Key};

@@ -2,7 +2,7 @@
 
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
-use nebula::bridging::EventCursor;
+use nebula::extend::events::EventCursor;
 use nebula::nodes::NodeId;
 use serde::{Deserialize, Serialize};
 

@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use nebula::bridging::GroupBacklog;
+use nebula::extend::events::GroupBacklog;
 use nebula::nodes::NodeId;
 use nebula_util::discard::Discard as _;
 use tokio::sync::Notify;

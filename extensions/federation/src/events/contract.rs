@@ -9,7 +9,7 @@
 
 use std::time::Duration;
 
-use nebula::bridging::EventCursor;
+use nebula::extend::events::EventCursor;
 use nebula::{Context, api, service};
 use serde::{Deserialize, Serialize};
 

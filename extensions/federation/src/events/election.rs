@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::SystemTime;
 
 use macula::directory::{MAX_METHODS, View};
-use nebula::bridging::IMPORTS_PREFIX;
+use nebula::extend::bridging::IMPORTS_PREFIX;
 use nebula::nodes::NodeId;
 
 use crate::offers::serving_records;

@@ -23,9 +23,9 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use macula::sync::Mutex;
-use nebula::bridging::{EventCursor, ObserverGuard, OpaqueBatch};
+use nebula::extend::events::OpaqueEvents;
+use nebula::extend::events::{EventCursor, ObserverGuard, OpaqueBatch};
 use nebula::nodes::NodeId;
-use nebula::pubsub::OpaqueEvents;
 use nebula::{Context, Service};
 use nebula_util::discard::Discard as _;
 use nebula_util::event_store::ByteSize as _;

@@ -10,7 +10,7 @@
 use std::collections::BTreeMap;
 
 use macula::directory::MAX_NAME_BYTES;
-use nebula::bridging::{EventCursor, EventSet, GroupBacklog, WorkerReplies};
+use nebula::extend::events::{EventCursor, EventSet, GroupBacklog, WorkerReplies};
 use serde::{Deserialize, Serialize};
 
 use super::checkpoint::ReaderState;

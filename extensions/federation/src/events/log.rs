@@ -17,8 +17,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use nebula::bridging::{EventCursor, OpaqueBatch};
-use nebula::pubsub::OpaqueEvent;
+use nebula::extend::events::OpaqueEvent;
+use nebula::extend::events::{EventCursor, OpaqueBatch};
 use nebula_util::event_store::{ByteSize, CompactedLog, RingLog};
 use nebula_util::fnv::{FNV_OFFSET, fnv1a};
 use serde::{Deserialize, Serialize};

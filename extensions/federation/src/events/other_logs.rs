@@ -15,7 +15,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use nebula::bridging::EventCursor;
+use nebula::extend::events::EventCursor;
 use nebula::nodes::NodeId;
 
 use super::contract::FeedState;

@@ -21,8 +21,10 @@ use std::time::Duration;
 
 use futures_util::future::join;
 use macula::sync::Mutex;
-use nebula::bridging::{Delivery, EventCursor, EventSet, has_overload_protection, in_cluster};
-use nebula::pubsub::{OpaqueEvent, OpaqueEvents, PublishError};
+use nebula::extend::bridging::{has_overload_protection, in_cluster};
+use nebula::extend::events::{Delivery, EventCursor, EventSet};
+use nebula::extend::events::{OpaqueEvent, OpaqueEvents};
+use nebula::pubsub::PublishError;
 use nebula_util::backoff::Backoff;
 use nebula_util::event_store::ByteSize as _;
 use tokio::time::{Instant, sleep};

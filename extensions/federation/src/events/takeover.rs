@@ -18,7 +18,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::{join, join_all};
-use nebula::bridging::{EventCursor, EventSet, GroupBacklog};
+use nebula::extend::events::{EventCursor, EventSet, GroupBacklog};
 use nebula::nodes::NodeId;
 use nebula_util::discard::Discard as _;
 use tokio::time::{Instant, sleep, timeout};

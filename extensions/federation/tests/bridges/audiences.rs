@@ -4,7 +4,7 @@ use std::assert_matches;
 
 use bytes::Bytes;
 use macula::rpc::{DeadlineBudget, Headers, Request, RpcError};
-use nebula::bridging::CLUSTERS_METADATA;
+use nebula::extend::bridging::CLUSTERS_METADATA;
 use nebula::prelude::*;
 use nebula::pubsub::{Received, Subscription};
 use nebula::{NodeBuilder, Service, event};

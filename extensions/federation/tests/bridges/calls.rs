@@ -129,7 +129,7 @@ async fn bridge_is_no_replica_for_a_fan_out_or_a_quorum() {
     assert_eq!(shop.far.runs(), 1, "two bridges should not run it twice");
     // The bridges lack the wire id of the method.
     let view = shop.till.mesh().view();
-    assert_eq!(view.providers(nebula::bridging::method_id("Stock", "left")).len(), 1);
+    assert_eq!(view.providers(nebula::extend::bridging::method_id("Stock", "left")).len(), 1);
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,8 +1,8 @@
 //! The keys of imported events, as gateways and taps see them.
 
-use nebula::bridging::{EventFeed, FeedItem, event_feed};
 use nebula::event;
-use nebula::pubsub::{OpaqueEvent, OpaqueEvents};
+use nebula::extend::events::{EventFeed, FeedItem, event_feed};
+use nebula::extend::events::{OpaqueEvent, OpaqueEvents};
 use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 

@@ -10,7 +10,7 @@ use macula::MemoryNetwork;
 use macula::rpc::admission::Gate;
 use macula::rpc::{self, Handler, HandlerFuture, Method};
 use nebula::NodeBuilder;
-use nebula::bridging::method_id;
+use nebula::extend::bridging::method_id;
 use nebula::prelude::*;
 use nebula::stream::{self, StreamExt as _};
 use nebula_federation::{Bridge, BridgeBuilder};

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::StreamExt as _;
-use nebula::bridging::{FeedItem, event_feed};
+use nebula::extend::events::{FeedItem, event_feed};
 use nebula::prelude::*;
 use nebula::{event, stream};
 use nebula_federation::{Bridge, Quota};

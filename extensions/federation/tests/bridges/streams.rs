@@ -6,7 +6,7 @@ use std::sync::Arc;
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use macula::rpc::admission::Gate;
 use macula::rpc::{self, Handler, HandlerError, HandlerFuture, Method};
-use nebula::bridging::method_id;
+use nebula::extend::bridging::method_id;
 use nebula::prelude::*;
 use nebula::stream;
 use nebula_federation::Quota;

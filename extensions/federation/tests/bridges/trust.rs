@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use futures_util::TryStreamExt as _;
 use macula::rpc::{DeadlineBudget, Headers, Request, RpcError};
-use nebula::bridging::{CLUSTERS_METADATA, method_id};
+use nebula::extend::bridging::{CLUSTERS_METADATA, method_id};
 use nebula::prelude::*;
 use nebula_federation::{Bridge, BridgeError, Quota};
 use tokio::time::{Instant, sleep};

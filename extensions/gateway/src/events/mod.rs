@@ -26,7 +26,7 @@ use futures_util::stream::BoxStream;
 use futures_util::{FutureExt as _, Stream, StreamExt as _, stream};
 use macula::sync::Mutex;
 use macula::trust::access::Permission;
-use nebula::bridging::{FeedItem, event_feed};
+use nebula::extend::events::{FeedItem, event_feed};
 use nebula::{Node, Status};
 use nebula_util::discard::Discard as _;
 use serde::Deserialize;

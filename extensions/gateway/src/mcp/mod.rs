@@ -22,7 +22,7 @@ use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use axum::response::{IntoResponse as _, Response};
 use futures_util::future::join_all;
 use nebula::Status;
-use nebula::call::{TRACEPARENT_HEADER, TRACESTATE_HEADER};
+use nebula::extend::work::{TRACEPARENT_HEADER, TRACESTATE_HEADER};
 use serde::Serialize;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};

@@ -80,7 +80,7 @@ pub(crate) struct JobDraft {
 
 impl JobDraft {
     pub(crate) fn new(call: impl TryInto<StoredCall, Error = StoreError>) -> Self {
-        let call = match StoredCall::with_size_limit(MAX_CALL_BYTES, || call.try_into()) {
+        let call = match nebula::extend::jobs::with_size_limit(MAX_CALL_BYTES, || call.try_into()) {
             Ok(call) => call.map_err(|error| error.to_string()),
             Err(length) => Err(too_large(length)),
         };

@@ -1,8 +1,9 @@
 //! Admin operations that inspect and change jobs.
 
+use nebula::call::StoredCall;
 use nebula::call::TraceContext;
-use nebula::call::{StoredCall, TRACEPARENT_HEADER};
 use nebula::codec::{self, Format};
+use nebula::extend::work::TRACEPARENT_HEADER;
 
 use crate::JobId;
 use crate::admin::{Change, Job, JobAdmin, JobCount, JobDetails, JobFilter, MAX_ROWS};

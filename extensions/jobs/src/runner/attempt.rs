@@ -15,10 +15,12 @@ use std::time::{Duration, SystemTime};
 
 use futures_util::FutureExt as _;
 use macula::directory::NodeStatus;
+use nebula::call::StoredCall;
 use nebula::call::TraceContext;
-use nebula::call::{JOB_HEADER, StoredCall, TRACEPARENT_HEADER};
 use nebula::codec::{self, Format};
-use nebula::diagnostics::recording::{WorkOutcome, WorkStart};
+use nebula::extend::jobs::JOB_HEADER;
+use nebula::extend::work::TRACEPARENT_HEADER;
+use nebula::extend::work::{WorkOutcome, WorkStart};
 use nebula::{CallError, Node};
 use nebula_util::discard::Discard as _;
 use tokio::time::Instant;
@@ -52,7 +54,8 @@ impl Attempt {
     pub(super) async fn run(mut self, runner: &Runner) -> FinishedAttempt {
         let queue = &*runner.queue;
         let call = codec::decode::<StoredCall>(&std::mem::take(&mut self.job.call), Format::Cbor);
-        let limits = call.as_ref().ok().map(|call| call.limits_on(&queue.node));
+        let limits =
+            call.as_ref().ok().map(|call| nebula::extend::jobs::limits_on(&queue.node, call));
         let allows_more_claims = runner.scheduler.lock().record_started(&self.slot, limits);
         if allows_more_claims {
             runner.has_capacity.notify_one();
@@ -165,7 +168,11 @@ impl Attempt {
         let trace = trace.map(|trace| trace.to_string());
         let mut headers = vec![(JOB_HEADER, job_header.as_str())];
         headers.extend(trace.as_deref().map(|trace| (TRACEPARENT_HEADER, trace)));
-        let mut response = pin!(call.make_with_headers(node, call.timeout_on(node), &headers));
+        let mut response = pin!(call.make_with_headers(
+            node,
+            nebula::extend::jobs::timeout_on(node, call),
+            &headers
+        ));
 
         // Many calls finish in their first poll, and need no timer.
         let first_poll = std::future::poll_fn(|cx| Poll::Ready(response.as_mut().poll(cx))).await;

@@ -32,7 +32,7 @@ impl Providers for Node {
 
     fn spare_capacity(&self, method: &str) -> Option<ConcurrencyLimits> {
         let (service, method) = method.rsplit_once('.')?;
-        self.spare_concurrency(service, method)
+        nebula::extend::jobs::spare_concurrency(self, service, method)
     }
 }
 

@@ -21,6 +21,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use macula::sync::Mutex;
+use nebula::extend::NodeExt as _;
 use nebula::plugin::{Host, Plugin};
 use nebula::pubsub::KeyedEvent;
 use nebula::{Children, Restart, plugin};

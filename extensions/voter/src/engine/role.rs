@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use macula::discard::Discard as _;
-use nebula::lock::contract::EXPIRES_AFTER;
+use nebula::extend::locks::EXPIRES_AFTER;
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::{Instant as _, ServerState};
 use tokio::sync::oneshot;

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use nebula::lock::contract::BeforeDrain;
+use nebula::extend::locks::BeforeDrain;
 use tokio::time::{Instant, sleep};
 
 use crate::engine::VoterEngine;

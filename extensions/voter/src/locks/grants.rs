@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use nebula::lock::contract::{MAX_COUNT, MAX_NAME_BYTES, MAX_WAIT, SessionId};
+use nebula::extend::locks::{MAX_COUNT, MAX_NAME_BYTES, MAX_WAIT, SessionId};
 
 /// How long a holder has to reload its own policy and release the lock, which spares its other locks.
 const RELEASE_GRACE_PERIOD: Duration = Duration::from_secs(10);

@@ -8,7 +8,7 @@ use std::time::Duration;
 use macula::sync::Mutex;
 use macula::trust::access::Permission;
 use nebula::Context;
-use nebula::lock::contract::{
+use nebula::extend::locks::{
     Claim, ClaimState, HeldLockInfo, JobRun, LockHolder, LockVoters, MAX_COUNT, MAX_WAIT,
     NAME_HEADER, NotLeading, SINGLETON_HEADER, SessionId,
 };

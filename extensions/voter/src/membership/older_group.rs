@@ -8,7 +8,7 @@
 
 use std::time::Duration;
 
-use nebula::lock::contract::EXPIRES_AFTER;
+use nebula::extend::locks::EXPIRES_AFTER;
 
 use crate::membership::bootstrap::format_voter_names;
 use crate::peers::exchange::VoterInfo;

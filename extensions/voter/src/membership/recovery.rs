@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use nebula::lock::contract::EXPIRES_AFTER;
+use nebula::extend::locks::EXPIRES_AFTER;
 use openraft::async_runtime::WatchReceiver as _;
 use tokio::time::{Instant, sleep};
 

@@ -369,7 +369,7 @@ impl RaftStateMachine<VoterTypes> for TableStore {
 mod tests {
     use std::path::Path;
 
-    use nebula::lock::contract::LockHolder;
+    use nebula::extend::locks::LockHolder;
     use openraft::StorageError;
     use openraft::testing::log::{StoreBuilder, Suite};
 

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use nebula::lock::contract::{JobRun, MAX_COUNT};
+use nebula::extend::locks::{JobRun, MAX_COUNT};
 use serde::{Deserialize, Serialize};
 
 /// A voter counts as up to date if it was caught up within this time. The age of a run may be off

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use nebula::lock::contract::SessionId;
+use nebula::extend::locks::SessionId;
 
 use super::table::LeaderId;
 

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use nebula::lock::contract::{
+use nebula::extend::locks::{
     Claim, HeldLockInfo, LockHolder, MAX_COUNT, MAX_NAME_BYTES, MAX_WAITING, SessionId,
 };
 use serde::{Deserialize, Deserializer, Serialize};
@@ -379,7 +379,7 @@ impl LockTable {
 
 #[cfg(test)]
 mod tests {
-    use nebula::lock::contract::JobRun;
+    use nebula::extend::locks::JobRun;
 
     use super::*;
 

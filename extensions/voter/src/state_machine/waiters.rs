@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use macula::sync::Mutex;
-use nebula::lock::contract::Claim;
+use nebula::extend::locks::Claim;
 use tokio::sync::oneshot;
 
 use super::table::ChangedLock;

@@ -21,7 +21,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use macula::rpc::Headers;
 use macula::rpc::admission::{PRIORITY_HEADER, Priority};
-use nebula_codec::size_limit::{count_discarded, if_complete};
+use nebula_codec::size_limit::if_complete;
 use nebula_codec::text::text_of;
 use nebula_codec::wire::{Malformed, Unencodable, split_result};
 use serde::{Deserialize, Serialize};
@@ -224,17 +224,6 @@ where
 }
 
 impl StoredCall {
-    /// Runs a conversion into a stored call, which stops encoding arguments above `limit` bytes.
-    /// Their full length is then the error.
-    #[doc(hidden)]
-    pub fn with_size_limit<T>(limit: usize, convert: impl FnOnce() -> T) -> Result<T, usize> {
-        match count_discarded(limit, convert) {
-            (converted, 0) => Ok(converted),
-            // The buffer keeps `limit + 1` bytes, and the rest is discarded.
-            (_, discarded) => Err(limit + 1 + discarded),
-        }
-    }
-
     fn new(
         spec: &CallSpec<'_>,
         info: &MethodInfo,

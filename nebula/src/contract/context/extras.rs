@@ -69,12 +69,6 @@ impl Context {
         if is_set { Ok(()) } else { Err(ReplyHeaderError::Over) }
     }
 
-    /// Makes room for a header that must be sent.
-    #[doc(hidden)]
-    pub fn clear_reply_headers(&self) {
-        self.control().clear_reply_headers();
-    }
-
     /// The reply headers that the method and the plugins have [added](Self::reply_header) so far.
     /// Tests read them from a [detached](Self::detached) context. Empty for a context that was
     /// cloned on a thread that is not running the call.

@@ -1,4 +1,4 @@
-//! Service names of the protocol between callers and bridges: see `nebula::bridging`.
+//! Service names of the protocol between callers and bridges: see `nebula::extend::bridging`.
 //!
 //! A bridge forwards calls to other clusters. It *offers* a remote service by advertising it
 //! locally, under a name that depends on how callers ask for it:
@@ -19,12 +19,10 @@ pub const BRIDGE_METHOD: (&str, &str) = ("nebula.bridge", "cluster");
 
 /// Name prefix of the marker service by which a bridge announces that it can import an event. The
 /// import, such as `Order@*`, follows, and each method is named after a reachable cluster.
-#[doc(hidden)]
 pub const IMPORTS_PREFIX: &str = "nebula.imports.";
 
 /// The marker service whose methods are named after the offers that a bridge has withdrawn because
 /// their providers are unresponsive. Its prefix makes the policy require the grant of a bridge.
-#[doc(hidden)]
 pub const UNRESPONSIVE_MARKER: &str = "nebula.imports.unresponsive";
 
 const ANY_CLUSTER_PREFIX: &str = "nebula.bridged.";
@@ -45,7 +43,6 @@ pub const fn method_id(service: &str, method: &str) -> u64 {
 }
 
 /// The versions of the instances that a service stands for. There are several only on a bridge.
-#[doc(hidden)]
 pub fn versions_of(service: &ServiceRecord) -> impl Iterator<Item = &str> {
     service.metadata.get(VERSIONS_METADATA).unwrap_or(&service.version).split(',')
 }

@@ -3,23 +3,23 @@
 /// Properties of a call that a proxy needs, since it does not know the contract.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[non_exhaustive]
-pub struct CallHints {
+pub(crate) struct CallHints {
     /// The method is idempotent.
-    pub is_idempotent: bool,
+    pub(crate) is_idempotent: bool,
     /// The caller could retry the call elsewhere. If it cannot be notified that the node is unresponsive,
     /// the proxy fails the call.
-    pub leaves_if_silent: bool,
+    pub(crate) leaves_if_silent: bool,
     /// The method takes or returns a stream, or may do so.
-    pub has_streams: bool,
+    pub(crate) has_streams: bool,
     /// The request is positional, and the caller would resend it with field names to use a node
     /// with other types.
-    pub can_use_names: bool,
+    pub(crate) can_use_names: bool,
 }
 
 impl CallHints {
-    /// Parses the value of [`HINTS_HEADER`](crate::bridging::HINTS_HEADER). Without the header, returns hints that are safe for
+    /// Parses the value of `HINTS_HEADER`. Without the header, returns hints that are safe for
     /// any method.
-    pub fn read(header: Option<&str>) -> Self {
+    pub(crate) fn read(header: Option<&str>) -> Self {
         let flags = header.unwrap_or("s");
         let is_idempotent = flags.contains('i');
         let leaves_if_silent = is_idempotent && flags.contains('l');

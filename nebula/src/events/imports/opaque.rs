@@ -36,7 +36,6 @@ use crate::node::support::{in_runtime, others_serving};
 
 /// Keeps the callback of [`OpaqueEvents::observe`] subscribed until it is dropped.
 #[must_use = "dropping it unsubscribes"]
-#[doc(hidden)]
 pub struct ObserverGuard(SubscriptionGuard);
 
 impl std::fmt::Debug for ObserverGuard {
@@ -49,7 +48,7 @@ impl std::fmt::Debug for ObserverGuard {
 /// these events, and republish events that were received elsewhere.
 ///
 /// ```no_run
-/// # use nebula::pubsub::OpaqueEvents;
+/// # use nebula::extend::events::OpaqueEvents;
 /// # async fn example(here: &nebula::Node, there: &nebula::Node) -> Result<(), Box<dyn std::error::Error>> {
 /// let mut prices = OpaqueEvents::new(here, "PriceChanged")?.subscribe(1024).await?;
 /// let copies = OpaqueEvents::new(there, "PriceChanged")?;
@@ -93,7 +92,6 @@ impl OpaqueEvents {
     /// Sets the [cluster](crate::events::Received::cluster) that subscribers see for the events that this
     /// handle [republishes](Self::republish). A name of more than 255 bytes is omitted.
     #[must_use]
-    #[doc(hidden)]
     pub fn with_cluster(self, cluster: &str) -> Self {
         Self { cluster: Some(cluster.into()), ..self }
     }
@@ -151,7 +149,6 @@ impl OpaqueEvents {
     /// # Cancel safety
     ///
     /// Dropping the future removes the subscription.
-    #[doc(hidden)]
     pub async fn observe(
         &self,
         observer: impl Fn(&OpaqueBatch) + Send + Sync + 'static,
@@ -171,7 +168,6 @@ impl OpaqueEvents {
     /// reply within a second are omitted.
     ///
     /// This method is cancel safe.
-    #[doc(hidden)]
     pub async fn evicted_keys(&self) -> Vec<(NodeId, u64)> {
         let client = EventSourceClient::new(&self.node);
         let ask = async |publisher: NodeId| {

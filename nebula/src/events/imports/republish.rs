@@ -1,4 +1,4 @@
-//! How a bridge publishes the events of another cluster. Not a stable API.
+//! How a bridge publishes the events of another cluster.
 //!
 //! `nebula-federation` calls these methods on the importing bridge. An event keeps its *run* (the
 //! id of one start of its first publisher) and its sequence number in that run.
@@ -41,7 +41,6 @@ const MAX_IMPORT_OVERHEAD: usize = 512;
 
 /// The imported events that a queue group has not finished, and its workers.
 #[derive(Clone, Debug, Default, serde::Deserialize, Eq, PartialEq, serde::Serialize)]
-#[doc(hidden)]
 pub struct GroupBacklog {
     /// The events that are queued or in flight.
     pub events: EventSet,
@@ -55,7 +54,6 @@ pub struct GroupBacklog {
 
 /// What the workers of a queue group remember of imported events.
 #[derive(Clone, Debug, Default)]
-#[doc(hidden)]
 pub struct WorkerReplies {
     /// The events that any of them has accepted.
     pub accepted: EventSet,
@@ -79,7 +77,6 @@ impl OpaqueEvents {
     /// # Errors
     ///
     /// As for [`Node::publish`].
-    #[doc(hidden)]
     pub async fn start_publishing(&self) -> Result<(), PublishError> {
         let deadline = Instant::now() + DEFAULT_TIMEOUT;
         in_runtime(&self.node, ensure_publishing(&self.node, &self.topic, deadline)).await
@@ -103,7 +100,6 @@ impl OpaqueEvents {
     /// # Errors
     ///
     /// As for [`Node::publish`]. The event was not published.
-    #[doc(hidden)]
     pub async fn republish(
         &self,
         event: &OpaqueEvent,
@@ -162,7 +158,6 @@ impl OpaqueEvents {
     /// this call, or have left. Never resolves once this node has stopped.
     ///
     /// This method is cancel safe.
-    #[doc(hidden)]
     pub fn delivered(&self) -> impl Future<Output = ()> + Send + use<> {
         let topic = Arc::clone(&self.topic);
         let end = self.topic.outbox.lock().next_seq();
@@ -171,20 +166,17 @@ impl OpaqueEvents {
 
     /// Tells subscribers that this node republishes the events of its [cluster](Self::with_cluster)
     /// from `position` on. They report the earlier events that they lack as missed.
-    #[doc(hidden)]
     pub fn begin_import(&self, position: EventCursor, evicted_keys: u64) {
         let cluster = self.cluster.as_deref().unwrap_or_default();
         self.topic.outbox.lock().begin_import(cluster, Import { position, evicted_keys });
     }
 
     /// Undoes [`begin_import`](Self::begin_import).
-    #[doc(hidden)]
     pub fn end_import(&self) {
         self.topic.outbox.lock().imports.0.remove(self.cluster.as_deref().unwrap_or_default());
     }
 
     /// Like [`report_missed`](Self::report_missed), for the events of `run` before `next`.
-    #[doc(hidden)]
     pub fn skip_to(&self, (run, next): (u64, u64), count: u64) {
         let mut outbox = self.topic.outbox.lock();
         outbox.imports.advance(self.cluster.as_deref(), run, next);
@@ -192,7 +184,6 @@ impl OpaqueEvents {
     }
 
     /// The backlog of each queue group in these runs.
-    #[doc(hidden)]
     pub fn group_backlogs(&self, runs: &[u64]) -> BTreeMap<String, GroupBacklog> {
         let mut backlogs = BTreeMap::new();
         for (name, group) in &self.topic.outbox.lock().groups {
@@ -216,7 +207,6 @@ impl OpaqueEvents {
     /// Asks the workers of a group which events of these runs they have accepted.
     ///
     /// This method is cancel safe.
-    #[doc(hidden)]
     pub async fn ask_workers(&self, group: &str, runs: &[u64]) -> WorkerReplies {
         let ask = async |worker: ServiceInstance| {
             let reply = async {
@@ -239,7 +229,6 @@ impl OpaqueEvents {
     }
 
     /// Queues events for a group that has no worker now, as if its last worker had just left.
-    #[doc(hidden)]
     pub fn open_group(&self, group: &str) {
         let opened = self.topic.outbox.lock().open_group(group);
         if let Some(wake) = opened {
@@ -255,7 +244,6 @@ impl OpaqueEvents {
     /// # Errors
     ///
     /// As for [`Node::publish`]. The event was not queued.
-    #[doc(hidden)]
     pub async fn replay(
         &self,
         group: &str,
@@ -279,7 +267,6 @@ impl OpaqueEvents {
     }
 
     /// Removes the events of these runs that wait for a worker of the group, and returns them.
-    #[doc(hidden)]
     pub fn withdraw(&self, group: &str, runs: &BTreeSet<u64>) -> EventSet {
         let mut outbox = self.topic.outbox.lock();
         let withdrawn = outbox.groups.get_mut(group).map(|group| group.queue.withdraw(runs));
@@ -289,7 +276,6 @@ impl OpaqueEvents {
     }
 
     /// Logs and counts events that a group will not get. `None` stands for every group.
-    #[doc(hidden)]
     pub fn report_group_loss(&self, group: Option<&str>, count: u64) {
         for (name, known) in &mut self.topic.outbox.lock().groups {
             if count > 0 && group.is_none_or(|group| group == name) {

@@ -34,22 +34,29 @@ use crate::serve::instance::{Service, ServiceError, ServiceHandle};
 /// The number of sessions at which those of departed publishers are forgotten.
 const MAX_SESSIONS: usize = 8192;
 
-/// An item of an [`EventFeed`](crate::bridging::EventFeed). Keys and events are JSON.
+/// An item of an [`EventFeed`](crate::extend::events::EventFeed). Keys and events are JSON.
 #[derive(Clone, Debug, Eq, PartialEq)]
-#[doc(hidden)]
 pub enum FeedItem {
     /// The publishers know of the feed, and the preceding items include their retained events.
     Subscribed,
+    /// An event.
     Event {
+        /// The key, if the type has one.
         key: Option<String>,
+        /// The value.
         json: String,
         /// Set if the type has `keep_last`.
         published: Option<SystemTime>,
         /// Whether this may be a retained event, which the reader has seen or seen replaced.
         is_replay: bool,
     },
-    /// Events were lost. Their key and their number may be unknown.
-    Missed { key: Option<String>, count: Option<u64> },
+    /// Events were lost.
+    Missed {
+        /// Their key, if known.
+        key: Option<String>,
+        /// Their number, if known.
+        count: Option<u64>,
+    },
 }
 
 /// Starts a feed of the events with this name, and waits briefly until the publishers know of it.

@@ -15,14 +15,12 @@ use crate::serve::instance::ServiceError;
 /// The batches that wait for the reader. Further events stay in the publishers' queues.
 const BUFFERED_BATCHES: usize = 4;
 
-/// A subscription to all events with one name, as JSON. Dropping it unsubscribes. Not a stable API.
-#[doc(hidden)]
+/// A subscription to all events with one name, as JSON. Dropping it unsubscribes.
 pub type EventFeed = mpsc::Receiver<Vec<FeedItem>>;
 
-/// Starts a feed, which closes when the node stops. Not a stable API.
+/// Starts a feed, which closes when the node stops.
 ///
 /// The publishers are tapped instead if the node cannot serve.
-#[doc(hidden)]
 pub fn event_feed(node: &Node, name: &str) -> EventFeed {
     let (items, feed) = mpsc::channel(BUFFERED_BATCHES);
     spawn(node, run(node.clone(), name.to_owned(), items));

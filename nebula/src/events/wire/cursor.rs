@@ -10,14 +10,13 @@ use serde::{Deserialize, Serialize};
 /// the longest time are evicted.
 ///
 /// ```
-/// let mut cursor = nebula::bridging::EventCursor::default();
+/// let mut cursor = nebula::extend::events::EventCursor::default();
 /// assert!(cursor.advance(7, 3));
 /// assert!(!cursor.advance(7, 2));
 /// assert_eq!((cursor.get(7), cursor.get(8)), (Some(3), None));
 /// ```
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(from = "Vec<(u64, u64)>", into = "Vec<(u64, u64)>")]
-#[doc(hidden)]
 pub struct EventCursor {
     runs: BTreeMap<u64, RunPosition>,
     /// A logical clock that orders the runs for eviction.

@@ -8,7 +8,6 @@ use serde::{Deserialize, Serialize};
 /// A set of events, as disjoint ranges of the sequence numbers of each publisher run.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(from = "Vec<(u64, u64, u64)>", into = "Vec<(u64, u64, u64)>")]
-#[doc(hidden)]
 pub struct EventSet {
     /// The end of each range, by its run and its start.
     ends: BTreeMap<(u64, u64), u64>,

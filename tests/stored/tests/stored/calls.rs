@@ -52,10 +52,10 @@ async fn calls_keep_their_limits_and_the_origin_of_their_timeout() {
     assert_eq!(export.clone().with_default_timeout(9 * SECOND).timeout(), 2 * HOUR);
 
     let later = lone_node("later").start().await.unwrap();
-    let limits = run.limits_on(&later);
+    let limits = nebula::extend::jobs::limits_on(&later, &run);
     assert_eq!((limits.method, limits.service), (Some(4), Some(8)));
     later.serve(Patient).await.unwrap();
-    assert_eq!(export.timeout_on(&later), 3 * HOUR);
+    assert_eq!(nebula::extend::jobs::timeout_on(&later, &export), 3 * HOUR);
     later.shutdown().await.unwrap();
 
     let log = Log::default();

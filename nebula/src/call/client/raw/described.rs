@@ -31,8 +31,7 @@ impl<V: Wire> RawCall<'_, V> {
     }
 
     /// The selector that was set on this call, for the CLI.
-    #[doc(hidden)]
-    pub fn selector(&self) -> Option<&Selector> {
+    pub(crate) fn selector(&self) -> Option<&Selector> {
         self.options.selector()
     }
 

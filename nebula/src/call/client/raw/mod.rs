@@ -91,8 +91,7 @@ impl<'a> RawCall<'a> {
     /// # Errors
     ///
     /// Returns the errors of the call.
-    #[doc(hidden)]
-    pub async fn describe(mut self) -> Result<ServiceDescription, CallError> {
+    pub(crate) async fn describe(mut self) -> Result<ServiceDescription, CallError> {
         // A local attempt ignores the header. No method accepts `null` as its arguments, so none
         // can run there either.
         self.args = Value::Null;

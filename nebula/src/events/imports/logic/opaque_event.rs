@@ -14,7 +14,7 @@ use crate::events::wire::batch::MAX_EVENT_BYTES;
 use crate::events::wire::frames::{EncodedEvent, EventFrame};
 use crate::events::wire::key_bytes::MAX_KEY_BYTES;
 
-/// An event as its publisher encoded it, with field names: see [`OpaqueEvents`](crate::pubsub::OpaqueEvents).
+/// An event as its publisher encoded it, with field names: see [`OpaqueEvents`](crate::extend::events::OpaqueEvents).
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct OpaqueEvent {
     /// A random id of the publisher, regenerated at each start.
@@ -22,9 +22,8 @@ pub struct OpaqueEvent {
     /// The sequence number, consecutive within one event type and run.
     pub number: u64,
     /// The publish time in nanoseconds since the Unix epoch if the event type has `keep_last`,
-    /// otherwise zero. It is not serialized, and only [`OpaqueEvents::republish`](crate::pubsub::OpaqueEvents::republish) uses it.
+    /// otherwise zero. It is not serialized, and only [`OpaqueEvents::republish`](crate::extend::events::OpaqueEvents::republish) uses it.
     #[serde(skip)]
-    #[doc(hidden)]
     pub time: u64,
     /// Between bridges, it may be [annotated](imported_keys).
     pub(crate) key: Bytes,
@@ -40,13 +39,11 @@ impl OpaqueEvent {
     }
 
     /// The encoded key. Equal keys of one event type have equal bytes.
-    #[doc(hidden)]
     pub fn key_bytes(&self) -> &Bytes {
         &self.key
     }
 
     /// Removes the key's CBOR form, so that the key has the bytes that subscribers compare.
-    #[doc(hidden)]
     #[must_use]
     pub fn without_annotation(&self) -> Self {
         let key = imported_keys::split(&self.key).map_or_else(|| self.key.clone(), |(key, _)| key);
@@ -91,10 +88,9 @@ impl Event for OpaqueEvent {
     }
 }
 
-/// Events of one publisher, in order: see [`OpaqueEvents::observe`](crate::pubsub::OpaqueEvents::observe).
+/// Events of one publisher, in order: see [`OpaqueEvents::observe`](crate::extend::events::OpaqueEvents::observe).
 #[derive(Clone, Debug)]
 #[non_exhaustive]
-#[doc(hidden)]
 pub struct OpaqueBatch {
     /// The node that published the events.
     pub publisher: NodeRef,

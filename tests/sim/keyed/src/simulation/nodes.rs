@@ -6,7 +6,7 @@ mod turns;
 use std::sync::Arc;
 use std::time::Duration;
 
-use nebula::lock::contract::{EXPIRES_AFTER, LEASE_DURATION};
+use nebula::extend::locks::{EXPIRES_AFTER, LEASE_DURATION};
 use rand::RngExt;
 
 use super::world::{Event, KEYS, Local, MAX_LAG, NODES, Record, SHARDS, Scenario, World};

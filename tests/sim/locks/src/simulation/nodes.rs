@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::lease::Lease;
-use nebula::lock::contract::{Claim, SessionId};
+use nebula::extend::locks::{Claim, SessionId};
 
 use super::voters::Message;
 use super::world::{Fault, MS, SimulatedEvent, VOTERS, VoterReply, World};

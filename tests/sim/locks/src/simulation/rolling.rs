@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use nebula::lock::contract::{JobRun, SessionId};
+use nebula::extend::locks::{JobRun, SessionId};
 
 use super::nodes::{LOCK, SimulatedNode};
 use super::world::{Fault, MS, NODES, SimulatedEvent, VOTERS, World};

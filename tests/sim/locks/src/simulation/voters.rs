@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::nodes::LOCK;
 use super::world::{Fault, SimulatedEvent, VOTERS, VoterReply, World};
-use nebula::lock::contract::{EXPIRES_AFTER, LEASE_DURATION, SessionId};
+use nebula::extend::locks::{EXPIRES_AFTER, LEASE_DURATION, SessionId};
 
 use crate::runs::{KeptRun, RunTimes};
 use crate::session_times::SessionTimes;

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::time::{Duration, Instant};
 
-use nebula::lock::contract::{JobRun, SessionId};
+use nebula::extend::locks::{JobRun, SessionId};
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 

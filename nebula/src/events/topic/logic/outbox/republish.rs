@@ -11,10 +11,9 @@ use crate::events::imports::logic::positions::Import;
 use crate::events::publishing::logic::peer_queue::PeerQueue;
 use crate::events::wire::frames::{EncodedEvent, Origin};
 
-/// How an event of another cluster is [republished](crate::pubsub::OpaqueEvents::republish).
+/// How an event of another cluster is [republished](crate::extend::events::OpaqueEvents::republish).
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[non_exhaustive]
-#[doc(hidden)]
 pub enum Delivery {
     /// No node of this cluster has published the event. All receivers get it.
     New,

@@ -227,7 +227,12 @@ pub(super) fn rows() -> Vec<Case> {
                 cancels(w, &cut, cluster.history()).await;
                 cancels(w, &cut, cluster.samples(db, None, None)).await;
                 cancels(w, &cut, cluster.forget("gone")).await;
-                cancels(w, &cut, cluster.roster("Shop", &nebula::Selector::any())).await;
+                cancels(
+                    w,
+                    &cut,
+                    nebula::extend::inspect::roster(&w.web, "Shop", &nebula::Selector::any()),
+                )
+                .await;
                 cancels(w, &cut, cluster.figures(db, MINUTE)).await;
                 cancels(w, &cut, cluster.objects(db, "Visits", None, 1)).await;
                 cancels(w, &cut, cluster.describe_event("Sold")).await;

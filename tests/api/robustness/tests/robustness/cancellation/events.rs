@@ -1,8 +1,8 @@
 //! Events and shared state.
 
 use futures_util::FutureExt as _;
-use nebula::bridging::Delivery;
-use nebula::pubsub::OpaqueEvents;
+use nebula::extend::events::Delivery;
+use nebula::extend::events::OpaqueEvents;
 use nebula::shared::{Counter, Key, Map, Presence, Register, Set};
 use tokio::time::sleep;
 

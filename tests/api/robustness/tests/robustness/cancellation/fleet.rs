@@ -19,15 +19,23 @@ pub(super) fn rows() -> Vec<Case> {
                 let (hub, leaf) = w.fleet(w.builder(1)).await.unwrap();
                 let call = || w.web.call_raw("Till", "print", serde_json::Value::Null).leaves();
                 assert_eq!(
-                    cut.next(async || call().leaf_targets().await).await.nodes[0].id,
+                    cut.next(async || nebula::extend::inspect::leaf_targets(&call()).await)
+                        .await
+                        .nodes[0]
+                        .id,
                     leaf.id()
                 );
                 assert_eq!(
-                    cut.next(async || call().describe().await).await.unwrap().methods[0].name,
+                    cut.next(async || nebula::extend::inspect::describe(call()).await)
+                        .await
+                        .unwrap()
+                        .methods[0]
+                        .name,
                     "print"
                 );
-                let holders =
-                    cut.next(async || w.web.cluster().leaf_certificates(hub.id(), "till").await);
+                let holders = cut.next(async || {
+                    nebula::extend::inspect::leaf_certificates(&w.web, hub.id(), "till").await
+                });
                 assert_eq!(holders.await.unwrap(), []);
             },
         ),

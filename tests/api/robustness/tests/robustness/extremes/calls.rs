@@ -5,10 +5,10 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use futures_util::{StreamExt as _, stream};
 use nebula::Share;
-use nebula::bridging::Delivery;
 use nebula::call::{StoredCall, rolling_upload, scatter_each};
+use nebula::extend::events::Delivery;
+use nebula::extend::events::OpaqueEvents;
 use nebula::prelude::*;
-use nebula::pubsub::OpaqueEvents;
 use nebula::shared::{Counter, Key, Presence};
 use nebula::stream::Streaming;
 use nebula::testing::ms;

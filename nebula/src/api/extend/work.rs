@@ -1,8 +1,10 @@
-//! Lets the gateway and the job runner record their work. Not a stable API.
+//! Recording and tracing of work that is not a call, such as HTTP requests and jobs. The CLI and
+//! the metrics show it beside the node's calls.
 
 use std::sync::Arc;
 
 use crate::contract::context::trace::{TraceContext, new_span};
+pub use crate::contract::wire_keys::{TRACEPARENT_HEADER, TRACESTATE_HEADER};
 use crate::node::Node;
 pub use crate::observe::guard::{WorkGuard, WorkStart};
 pub use crate::observe::logic::outcome::WorkOutcome;

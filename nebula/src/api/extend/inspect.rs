@@ -1,0 +1,66 @@
+//! Queries for operators' tools: which nodes should serve a service, and where a call would go.
+
+#[cfg(feature = "json")]
+use crate::call::client::raw::RawCall;
+use crate::call::error::CallError;
+use crate::cluster::Selector;
+#[cfg(feature = "json")]
+use crate::contract::info::description::ServiceDescription;
+pub use crate::diagnostics::quorums::machine_with_majority;
+pub use crate::diagnostics::roster::ServiceRoster;
+#[cfg(all(feature = "fleets", feature = "json"))]
+pub use crate::fleets::leaf_targets::LeafTargets;
+use crate::node::Node;
+use macula::identity::NodeId;
+use macula::trust::Certificate;
+
+/// Returns the matching members of a service, after waiting briefly for what the node lacks.
+///
+/// This function is cancel safe.
+pub async fn roster(node: &Node, service: &str, selector: &Selector) -> ServiceRoster {
+    node.cluster().roster(service, selector).await
+}
+
+/// Asks another hub for the certificates of its leaves that have this name or key, with their
+/// holders, and for one whose prefix covers the name.
+///
+/// This function is cancel safe.
+///
+/// # Errors
+///
+/// Returns the usual call errors.
+pub async fn leaf_certificates(
+    node: &Node,
+    hub: NodeId,
+    name: &str,
+) -> Result<Vec<(Certificate, Vec<NodeId>)>, CallError> {
+    node.cluster().leaf_certificates(hub, name).await
+}
+
+/// The selector that was set on a call.
+#[cfg(feature = "json")]
+pub fn selector<'a>(call: &'a RawCall<'_, impl nebula_codec::wire::Wire>) -> Option<&'a Selector> {
+    call.selector()
+}
+
+/// Asks the node to which `call` would go for the description of the service. No method runs.
+///
+/// This function is cancel safe.
+///
+/// # Errors
+///
+/// Returns the errors of the call.
+#[cfg(feature = "json")]
+pub async fn describe(call: RawCall<'_>) -> Result<ServiceDescription, CallError> {
+    call.describe().await
+}
+
+/// Asks the hubs where a multicast call to [leaves](RawCall::leaves) would go now.
+///
+/// This function is cancel safe.
+#[cfg(all(feature = "fleets", feature = "json"))]
+pub fn leaf_targets(
+    call: &RawCall<'_, impl nebula_codec::wire::Wire>,
+) -> futures_util::future::BoxFuture<'static, LeafTargets> {
+    call.leaf_targets()
+}
