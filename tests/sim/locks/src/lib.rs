@@ -4,7 +4,7 @@
 //! separately. With optimisations, they run a hundred thousand schedules in a minute. Compiling the
 //! Raft code with optimisations would take another minute.
 
-use nebula::lock::contract::LEASE_DURATION;
+use nebula::extend::locks::LEASE_DURATION;
 
 #[allow(dead_code, reason = "only the simulation uses it")]
 #[path = "../../../../nebula/src/locks/session/lease.rs"]
