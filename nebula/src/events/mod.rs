@@ -8,7 +8,7 @@
 
 mod contract;
 mod error;
-mod event;
+pub(crate) mod event;
 pub(crate) mod feature;
 #[cfg(feature = "fuzzing")]
 pub(crate) mod fuzz;
@@ -17,7 +17,7 @@ pub(crate) mod imports;
 pub(crate) mod leaves;
 mod node;
 mod outcomes;
-mod publishing;
+pub(crate) mod publishing;
 #[cfg(feature = "json")]
 mod raw;
 pub(crate) mod relay;

@@ -10,6 +10,7 @@ pub(crate) mod isolation;
 pub(crate) mod leaf_targets;
 pub(crate) mod leaves;
 mod route;
+mod subscribers;
 mod targets;
 pub(crate) mod watch;
 

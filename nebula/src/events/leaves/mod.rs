@@ -20,8 +20,6 @@
 //! The decisions of a leaf are in `logic/uploader.rs` and `logic/follower.rs`.
 
 pub(crate) mod held;
-#[cfg(feature = "fleets")]
-mod listing;
 pub(crate) mod logic;
 pub(crate) mod logs;
 pub(crate) mod push;

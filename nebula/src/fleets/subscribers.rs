@@ -8,10 +8,10 @@ use macula::identity::NodeId;
 use macula::rpc::RpcError;
 use tokio::time::timeout;
 
-use super::{SUBSCRIBERS, call, push};
 use crate::cluster::IntoSelector;
 use crate::contract::error::Result;
 use crate::events::event::Event;
+use crate::events::leaves::{SUBSCRIBERS, call, push};
 use crate::events::publishing::logic::subscribing_nodes::EVENT_SERVICE_PREFIX;
 use crate::fleets::leaves::Leaves;
 use crate::node::Node;

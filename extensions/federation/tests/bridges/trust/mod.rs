@@ -1,0 +1,5 @@
+//! What may cross a bridge, and who proves it.
+
+mod audiences;
+mod boundaries;
+mod certificates;
