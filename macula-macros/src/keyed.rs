@@ -144,7 +144,7 @@ pub(crate) fn client(service: &ServiceTrait, methods: TokenStream) -> TokenStrea
                 node: &#krate::Node,
                 name: &::core::primitive::str,
             ) -> ::core::result::Result<Self, #krate::server::BadServiceName> {
-                __nebula::Handle::named(node, name).map(|handle| Self(handle, #krate::call::NoKey))
+                __nebula::Handle::named(node, name).map(|handle| Self(handle, #krate::keyed::NoKey))
             }
         }
     });
@@ -152,8 +152,8 @@ pub(crate) fn client(service: &ServiceTrait, methods: TokenStream) -> TokenStrea
         quote! {
             /// Returns a client for the actor with this key. The key must have 1 to 256 bytes as a string;
             /// otherwise each call fails before it is sent.
-            #vis fn key(&self, key: impl ::core::fmt::Display) -> #client<#krate::call::WithKey> {
-                #client(::core::clone::Clone::clone(&self.0), #krate::call::WithKey::new(&key))
+            #vis fn key(&self, key: impl ::core::fmt::Display) -> #client<#krate::keyed::WithKey> {
+                #client(::core::clone::Clone::clone(&self.0), #krate::keyed::WithKey::new(&key))
             }
         }
     });
@@ -161,14 +161,14 @@ pub(crate) fn client(service: &ServiceTrait, methods: TokenStream) -> TokenStrea
         impl #client {
             /// Creates a client that routes each call through `node` to the actor for its key.
             #vis fn new(node: &#krate::Node) -> Self {
-                Self(__nebula::Handle::new(node), #krate::call::NoKey)
+                Self(__nebula::Handle::new(node), #krate::keyed::NoKey)
             }
 
             #named
 
             /// Creates a test client that calls this one actor for every key, without a node or network.
             #vis fn local(object: impl #contract) -> Self {
-                Self(__nebula::Handle::local_object(object), #krate::call::NoKey)
+                Self(__nebula::Handle::local_object(object), #krate::keyed::NoKey)
             }
         }
 

@@ -186,10 +186,11 @@ pub mod __private {
     pub use nebula_util::fnv::{method_id, signature_key};
 
     #[cfg(feature = "actors")]
+    pub use crate::actors::client::HasKey;
+    #[cfg(feature = "actors")]
     pub use crate::actors::node::ProvidesKeyed;
     #[cfg(feature = "actors")]
     pub use crate::actors::turn::Turn;
-    pub use crate::call::builder::key::HasKey;
     pub use crate::call::client::declared::arguments::{IsContext, IsIncoming, ok_items};
     pub use crate::call::client::declared::borrowed::{BorrowProbe, Lends};
     pub use crate::call::client::declared::checked::{

@@ -31,7 +31,7 @@ pub(super) fn expand(service: &ServiceTrait, lints: &TokenStream) -> TokenStream
     let handle = quote_spanned!(span=> #krate::__private::Handle<#client>);
     let definition = match service.args.keyed {
         Some(_) => {
-            quote_spanned!(span=> #vis struct #client<Key = #krate::call::NoKey>(#handle, Key);)
+            quote_spanned!(span=> #vis struct #client<Key = #krate::keyed::NoKey>(#handle, Key);)
         }
         None => quote_spanned!(span=> #vis struct #client(#handle);),
     };
@@ -206,7 +206,7 @@ fn client_method(service: &ServiceTrait, method: &ApiMethod) -> TokenStream {
     if service.args.keyed.is_some() {
         return quote! {
             #(#client_attrs)* #blank_line #[doc = #returns]
-            #vis fn #ident(&self, #(#params),*) -> #krate::Call<'_, #module::#marker, #krate::call::OneObject>
+            #vis fn #ident(&self, #(#params),*) -> #krate::Call<'_, #module::#marker, #krate::keyed::OneObject>
             where
                 __K: __nebula::HasKey,
             {

@@ -30,7 +30,7 @@ use super::turn::{ActiveActor, Turn};
 use super::upkeep::HostContext;
 use super::waiting_cast::WaitingCast;
 use super::{Key, LeaveReason};
-use crate::call::builder::key::check_key;
+use crate::actors::client::check_key;
 use crate::call::options::headers::actor_hash;
 use crate::contract::context::Context;
 use crate::contract::info::ServiceInfo;

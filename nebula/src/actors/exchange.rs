@@ -22,7 +22,7 @@ use super::actors::{Actors, placement_hash};
 use super::logic::claims::Question;
 use super::logic::handoff::MAX_MISPLACED_KEYS;
 use super::upkeep::HostContext;
-use crate::call::builder::key::check_key;
+use crate::actors::client::check_key;
 use crate::contract::info::sticky_key::StickyKey;
 
 pub(super) const CLAIM_SERVICE_PREFIX: &str = "nebula.keys.";

@@ -2,15 +2,15 @@
 //!
 //! The public path is [`crate::keyed`], which documents the guarantees.
 
-// Control flow: the generated `key(..)` sets a header and a policy (`client/key.rs`). On the
+// Control flow: the generated `key(..)` sets a header and a policy (`client.rs`). On the
 // server, `actors.rs` queues the call in the actor's mailbox (`logic/mailbox.rs`), without using a
 // plugin hook. `handler.rs` waits for exclusive access (`turn.rs`) and then for a slot, runs the
 // method, and moves it to a task if the caller leaves. If the actor is not active, `activation.rs`
 // spawns a task that claims the key from the other nodes (`claim.rs`, `exchange.rs`,
 // `logic/claims.rs`) and runs the loader. `upkeep.rs` watches the directory, hands keys off
 // (`logic/handoff.rs`) and deactivates actors, and `logic/held_shards.rs` delays the drain of busy
-// shards. `service/sequencer.rs` keeps the calls of a key in order on paths that cannot proceed
-// synchronously, on the server and in `client/driver/order.rs`.
+// shards. `serve/admission/sequencer.rs` keeps the calls of a key in order on paths that cannot proceed
+// synchronously, on the server and in `call/unicast/driver/order.rs`.
 
 // Nearly all of this module is generic over the actor type, so that it generates no machine code in
 // programs without keyed services.
@@ -18,6 +18,7 @@
 mod activation;
 pub(crate) mod actors;
 mod claim;
+pub(crate) mod client;
 pub(crate) mod exchange;
 pub(crate) mod feature;
 mod handler;
@@ -32,6 +33,7 @@ pub(crate) mod turn;
 pub(crate) mod upkeep;
 mod waiting_cast;
 
+pub use client::{NoKey, OneObject, WithKey};
 pub use key::Key;
 pub use logic::table::LeaveReason;
 pub use timer::{Timer, TimerMethod};

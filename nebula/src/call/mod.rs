@@ -63,9 +63,6 @@ pub use macula::rpc::HeaderError;
 
 pub use crate::call::background::CastCounts;
 pub use crate::call::builder::cast::Cast;
-pub use crate::call::builder::key::{
-    ChoosesNodes, MAX_KEY_BYTES, NoKey, OneObject, WithKey, check_key,
-};
 pub use crate::call::builder::unicast::{CallWithMetadata, Hedged};
 #[cfg(feature = "json")]
 pub use crate::call::client::raw::RawCall;
@@ -83,8 +80,8 @@ pub use crate::call::multicast::rolling::{Rolling, RollingError};
 pub use crate::call::options::target::ToNode;
 pub use crate::call::quorum::agreement::{Agreement, AgreementError, Answers};
 pub use crate::call::quorum::threshold::{
-    AnyTarget, AtLeast, AvailableMajority, Configured, Majority, PickedTarget, Threshold, at_least,
-    available_majority, majority,
+    AnyTarget, AtLeast, AvailableMajority, ChoosesNodes, Configured, Majority, PickedTarget,
+    Threshold, at_least, available_majority, majority,
 };
 pub use crate::call::reply::fanout_error::{FirstError, QuorumError};
 pub use crate::call::reply::{Entry, FullReply, NodeRef, Replies, Reply, Votes};
@@ -94,4 +91,4 @@ pub use crate::contract::context::trace::{BadTraceContext, TraceContext};
 pub use crate::contract::info::Stragglers;
 pub use crate::contract::info::method::SignatureKey;
 pub use crate::contract::payload::method::Idempotent;
-pub use crate::contract::wire_keys::KEY_HEADER;
+pub use crate::contract::wire_keys::{KEY_HEADER, MAX_KEY_BYTES};

@@ -7,9 +7,8 @@ use std::sync::{Arc, OnceLock};
 use arc_swap::ArcSwap;
 use macula::Mesh;
 use macula::directory::NodeRecord;
-use macula::fleet::Origin;
 use macula::identity::NodeId;
-use macula::rpc::HandlerError;
+use macula::rpc::{HandlerError, Origin};
 use nebula_util::discard::Discard as _;
 
 use crate::contract::context::Caller;

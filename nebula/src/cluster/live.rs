@@ -59,9 +59,19 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 /// count, whichever is greater. The pause is more than ten times as long as the refresh itself.
 const REFRESH_DELAY_PER_NODE: Duration = Duration::from_micros(20);
 
+/// How a node reaches its cluster.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum ClusterAccess {
+    /// The node has a view of all members.
+    Direct,
+    /// The node is no member, and its view has only the member that is its proxy.
+    Proxied,
+}
+
 /// The known state of the cluster.
 #[derive(Debug)]
 pub(crate) struct LiveCluster {
+    access: ClusterAccess,
     /// When the node started.
     pub(crate) started_at: Instant,
     nodes: ArcSwap<NodeIndex>,
@@ -107,9 +117,10 @@ struct LastRefresh {
 }
 
 impl LiveCluster {
-    pub(crate) fn new() -> Self {
+    pub(crate) fn new(access: ClusterAccess) -> Self {
         let revision = watch::Sender::new(0);
         Self {
+            access,
             started_at: Instant::now(),
             topologies: PeerTopologies::new(revision.clone()),
             revision,
@@ -130,6 +141,10 @@ impl LiveCluster {
             conflicts: Mutex::default(),
             contract_conflicts: Mutex::default(),
         }
+    }
+
+    pub(crate) fn is_proxied(&self) -> bool {
+        self.access == ClusterAccess::Proxied
     }
 
     /// The newest snapshot.
@@ -383,8 +398,8 @@ pub(crate) async fn run_refresh_loop(
 ) {
     let mut changed = mesh.watch_view();
     let mut sample_at = Instant::now();
-    // No node reads the metrics of a leaf's machine.
-    let mut sampler = (!mesh.is_via_hub()).then(|| Sampler::new(has_constant_samples));
+    // No node reads the metrics of a proxied node's machine.
+    let mut sampler = (!live.is_proxied()).then(|| Sampler::new(has_constant_samples));
     let mut publishing = std::pin::pin!(live.gauges.publish(&mesh));
     let mut was_drained = false;
 
@@ -497,7 +512,7 @@ mod tests {
     #[test]
     fn snapshot_is_empty_before_the_first_refresh() {
         // NOD-07
-        let live = LiveCluster::new();
+        let live = LiveCluster::new(ClusterAccess::Direct);
         assert!(live.nodes().is_empty() && live.nodes().is_empty());
     }
 

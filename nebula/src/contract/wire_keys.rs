@@ -68,6 +68,9 @@ pub(crate) const MODULE_METADATA: &str = "nebula.module";
 /// call leaves its cluster only if it names another cluster, as in `Cart@hq`.
 pub const KEY_HEADER: &str = "nebula-key";
 
+/// The maximum length of an actor key, in bytes.
+pub const MAX_KEY_BYTES: usize = 256;
+
 /// The header with hashes of the actors that are waiting for this call.
 pub const TURNS_HEADER: &str = "nebula-turns";
 
@@ -105,6 +108,11 @@ pub(crate) const FROM_LEAVES_METADATA: &str = "leaves";
 
 /// The metadata key for the random id of a feed, which its batches carry as their type key.
 pub(crate) const FEED_ID_METADATA: &str = "id";
+
+// Fleets
+
+/// The tag that makes a member a hub. Nodes without fleets know it too, to tell a lost hub.
+pub(crate) const HUB_TAG: &str = "nebula.hub";
 
 // Workers
 

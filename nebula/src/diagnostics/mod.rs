@@ -22,7 +22,6 @@
 mod calls;
 pub(crate) mod client;
 pub(crate) mod contract;
-mod hub;
 #[cfg(feature = "metrics")]
 mod metrics;
 pub(crate) mod monitor;

@@ -40,9 +40,9 @@ use crate::serve::slot::ServiceSlots;
 /// A window of the work log may close this much early. Otherwise a window that began at a late
 /// sample would not be due at its last sample, and would last until the one after that.
 const TICK_TOLERANCE: Duration = Duration::from_millis(500);
-/// Replaces `STALL_LIMIT` on a leaf. An idle leaf is refreshed only every five seconds, which must
-/// not count as a stall of its process.
-const LEAF_STALL_LIMIT: Duration = Duration::from_secs(8);
+/// Replaces `STALL_LIMIT` on a proxied node. While idle, it is refreshed only every five seconds,
+/// which must not count as a stall of its process.
+const PROXIED_STALL_LIMIT: Duration = Duration::from_secs(8);
 
 /// The parts of a node that its monitor reads and updates.
 pub(crate) struct MonitoredParts {
@@ -79,7 +79,7 @@ pub(crate) struct NodeMonitor {
 
 impl NodeMonitor {
     pub(crate) fn new(mesh: &Mesh, key_file: Option<&Path>, parts: MonitoredParts) -> Self {
-        let stall_limit = if mesh.is_via_hub() { LEAF_STALL_LIMIT } else { STALL_LIMIT };
+        let stall_limit = if parts.live.is_proxied() { PROXIED_STALL_LIMIT } else { STALL_LIMIT };
         let source = super::contract::method("departures");
         Self {
             departures: DepartureRecorder::start(Arc::clone(&parts.live), mesh, key_file, source),
@@ -287,9 +287,9 @@ impl ClusterObserver for NodeMonitor {
     }
 
     fn schedule_sample(&mut self, mesh: &Mesh) -> Instant {
-        // A member samples every second. A leaf does so only while it has cached lookups, which
-        // means that it makes calls, because their routers need a tick every second.
-        if !mesh.is_via_hub() || self.has_lookups {
+        // A member samples every second. A proxied node does so only while it has cached lookups,
+        // which means that it makes calls, because their routers need a tick every second.
+        if !self.parts.live.is_proxied() || self.has_lookups {
             return mesh.next_second();
         }
 

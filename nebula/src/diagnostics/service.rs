@@ -17,7 +17,6 @@ use nebula_util::collect::CollectMap as _;
 
 use super::calls::{outgoing_calls, route_view, served_calls, unreachable_peers};
 use super::contract::{NodeDiagnostics, NodeDiagnosticsClient};
-use super::hub;
 use crate::call::client::route_view::RouteView;
 use crate::cluster::logic::departures::Departure;
 use crate::contract::context::Context;
@@ -96,7 +95,8 @@ impl NodeDiagnostics for DiagnosticsService {
     }
 
     async fn leaf_certificates(&self, name: String) -> Vec<(Certificate, Vec<NodeId>)> {
-        self.node().map(|node| hub::leaf_certificates(node.mesh(), &name)).unwrap_or_default()
+        let Some(node) = self.node() else { return Vec::new() };
+        node.features().find_map(|feature| feature.certificates(&node, &name)).unwrap_or_default()
     }
 
     async fn figures(&self, span: Duration) -> Vec<PastFigures> {
@@ -196,7 +196,6 @@ pub(super) fn report(node: &Node) -> NodeReport {
         outgoing_window,
         unreachable: unreachable_peers(node),
         trust: Some(node.mesh().trust_status()),
-        hub: hub::report(node.mesh()),
         work,
         omitted_work,
         quorums: super::quorums::quorums(node),

@@ -65,7 +65,7 @@ impl<'a> HubQuery<'a> {
         };
         let is_for_leaf = local_node.mesh.is_via_hub();
         let is_named = filter.named_count().is_some();
-        let needs_all = matches!(plan.policy, Policy::Sticky(_) | Policy::Keyed(_));
+        let needs_all = matches!(plan.policy, Policy::Sticky(_) | Policy::Pinned(_));
         if kind == NodeKind::Leaves && !is_named && (is_for_leaf || needs_all) {
             return reject(
                 "a leaf, and a `sticky` call, must name the leaves to call, with `node(..)`, `to` or `among`",

@@ -5,7 +5,7 @@
 //!
 //! - `lookup` lists the leaves or members that can take a call, and `changes` serves watchers.
 //! - `forward` and `multicast` forward signed calls to their next hop.
-//! - The other methods carry events, and are implemented in `pubsub/relay/`.
+//! - The other methods carry events, and are implemented in `events/relay/`.
 //!
 //! A hub that drains or stops first asks its leaves to move to other hubs: see `hand_over`.
 
@@ -129,6 +129,8 @@ impl HubService {
         crate::node::support::spawn(node, shed_leaves_while_cut_off(node.clone()));
         events::upkeep::start(node);
         hub.mesh.accept_leaves();
+        #[cfg(feature = "metrics")]
+        crate::node::support::spawn(node, super::gauges::export(node.clone()));
     }
 }
 

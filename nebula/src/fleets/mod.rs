@@ -3,14 +3,19 @@
 //! macula keeps the attachments and signs the calls, and [`hubs`] finds the leaves.
 
 mod candidates;
+#[cfg(feature = "metrics")]
+mod gauges;
 mod hub;
 pub(crate) mod hubs;
 pub(crate) mod isolation;
 #[cfg(feature = "json")]
 pub(crate) mod leaf_targets;
 pub(crate) mod leaves;
+mod report;
 mod route;
 mod subscribers;
+#[cfg(feature = "testing")]
+mod settle;
 mod targets;
 pub(crate) mod watch;
 
@@ -24,6 +29,7 @@ use macula::Mesh;
 use macula::directory::View;
 use macula::fleet::HUB;
 use macula::identity::NodeId;
+use macula::trust::Certificate;
 
 use self::candidates::HubQuery;
 use self::hub::HubService;
@@ -36,6 +42,7 @@ use crate::call::plan::proxy::{Proxied, ProxiedTargets, Proxy, ProxyCall, Role};
 use crate::call::quorum::fanout::FanoutKind;
 use crate::node::Node;
 use crate::node::feature::{Feature, Setup, Stage, Stopping};
+use crate::node::report::NodeReport;
 
 pub(crate) struct Fleets {
     locations: Arc<Locations>,
@@ -72,6 +79,19 @@ impl Feature for Fleets {
     fn resume(&self, node: &Node) {
         hub::resume(node);
     }
+
+    #[cfg(feature = "testing")]
+    fn why_unsettled(&self, leaf: &Node, members: &[&Node]) -> Option<&'static str> {
+        settle::is_detached(leaf, members).then_some("has no hub")
+    }
+
+    fn report(&self, node: &Node, report: &mut NodeReport) {
+        report.hub = report::report(node.mesh());
+    }
+
+    fn certificates(&self, node: &Node, name: &str) -> Option<Vec<(Certificate, Vec<NodeId>)>> {
+        Some(report::leaf_certificates(node.mesh(), name))
+    }
 }
 
 /// The proxy of all calls to leaves, and of all remote calls of a leaf.
@@ -107,11 +127,23 @@ impl Proxy for Hubs {
         )
     }
 
+    fn is_connected(&self, mesh: &Mesh) -> bool {
+        mesh.hub().is_some()
+    }
+
     fn refresh(&self, mesh: &Mesh) {
         self.0.roster.refresh(mesh);
     }
 
     fn expire(&self) -> Option<BTreeSet<NodeId>> {
         Some(self.0.expire()).filter(|choices| !choices.is_empty() || !self.0.is_empty())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn core_and_mesh_agree_on_the_tag_of_a_hub() {
+        assert_eq!(crate::contract::wire_keys::HUB_TAG, super::HUB);
     }
 }

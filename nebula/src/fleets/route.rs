@@ -54,12 +54,12 @@ impl ProxyRoute for HubRoute {
         self.located.get(node).is_some_and(|location| location.has_lost_hub(mesh))
     }
 
-    fn hubs(&self, mesh: &Mesh, node: &NodeId) -> Option<[NodeId; 2]> {
+    fn hops(&self, mesh: &Mesh, node: &NodeId) -> Option<[NodeId; 2]> {
         let last = self.located.get(node)?.recipient.hub;
         Some([mesh.hub().unwrap_or(last), last])
     }
 
-    fn has_exclusive_actors(&self) -> bool {
+    fn pins_by_shard(&self) -> bool {
         self.located.summary.is_exclusive
     }
 

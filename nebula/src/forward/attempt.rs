@@ -72,7 +72,7 @@ impl ForwardedCall<'_> {
         // Errors count against a node only if it runs the method itself, and if calls could go to
         // another node instead.
         let counts_for_error_rate =
-            self.forwarder.is_last_hop && !self.policy.is_keyed() && self.hop.targets().len() > 1;
+            self.forwarder.is_last_hop && !self.policy.is_pinned() && self.hop.targets().len() > 1;
         let may_request_load = counts_for_error_rate && !hints.has_streams;
         let ticket = Ticket::remote(began, counts_for_error_rate, may_request_load);
         let mut attempt = ForwardedAttempt {

@@ -198,7 +198,7 @@ impl<'a> Driver<'a> {
         let Some(target) = index.map(|at| &call.hop.targets()[at]) else { return false };
 
         let load =
-            self.route.current().filter(|_| !call.policy.is_keyed()).map_or(0, |pick| pick.load);
+            self.route.current().filter(|_| !call.policy.is_pinned()).map_or(0, |pick| pick.load);
         if let Some(theirs) = call.mismatched_types(target).await {
             self.mismatched_types.get_or_insert((theirs, load));
             self.racer.race_mut().skip();

@@ -150,7 +150,7 @@ impl Forwarder {
         // A call to an actor goes to the node that ranks first for its key, as a direct call would.
         let actor = call.headers.get(KEY_HEADER).map(StickyKey::of).zip(hop.targets().first());
         let policy = actor.map_or(Policy::LeastLoaded, |(key, Target { node, method, .. })| {
-            Policy::Keyed(peers::placement_key(&self.local_node.mesh, node, *method, key))
+            Policy::Pinned(peers::placement_key(&self.local_node.mesh, node, *method, key))
         });
         let ticket = ordered.map(|key| {
             // Calls are ordered per caller, service and key. This differs from the hash under which

@@ -11,7 +11,6 @@ use std::time::Duration;
 
 use crate::serve::supervisor::lifecycle::DesiredState;
 use futures_util::FutureExt as _;
-use macula::Mesh;
 use macula::trust::access::Permission;
 use tokio::time::Instant;
 
@@ -42,7 +41,7 @@ impl Exclusion {
         if mesh.check_certificate().is_err() {
             self.last_unusable = Some(Instant::now());
         } else {
-            self.last_unusable.take_if(|at| at.elapsed() >= REJOIN_TIMEOUT || has_rejoined(mesh));
+            self.last_unusable.take_if(|at| at.elapsed() >= REJOIN_TIMEOUT || has_rejoined(node));
         }
         let is_excluded = self.last_unusable.is_some();
         node.history().is_excluded.store(is_excluded, Ordering::Relaxed);
@@ -67,10 +66,11 @@ impl Exclusion {
 }
 
 /// Whether the node is connected to a member again, or has always been alone.
-fn has_rejoined(mesh: &Mesh) -> bool {
+fn has_rejoined(node: &Node) -> bool {
+    let mesh = node.mesh();
     let has_met_peer = mesh.joining().borrow().met;
     !has_met_peer
-        || mesh.hub().is_some()
+        || node.calling_node().proxies.iter().any(|proxy| proxy.is_connected(mesh))
         || mesh.view().nodes().iter().any(|member| mesh.peer(&member.id).connected)
 }
 

@@ -11,6 +11,8 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
+use macula::identity::NodeId;
+use macula::trust::Certificate;
 use tokio::time::Instant;
 
 use crate::call::plan::proxy::Proxy;
@@ -93,6 +95,12 @@ pub(crate) trait Feature: Any + Send + Sync {
     #[cfg(feature = "testing")]
     fn abort(&self, _: &Node) {}
 
+    /// Why a proxied node of a test cluster has not settled yet, given the members that it reaches.
+    #[cfg(feature = "testing")]
+    fn why_unsettled(&self, _: &Node, _members: &[&Node]) -> Option<&'static str> {
+        None
+    }
+
     /// Called when an operator drains the node. Returns the name of what is still busy at the
     /// timeout.
     fn drain<'a>(&'a self, _: &'a Node, _timeout: Duration) -> BoxFuture<'a, Option<String>> {
@@ -119,6 +127,12 @@ pub(crate) trait Feature: Any + Send + Sync {
     /// Returns the schema of the event type with this name.
     #[cfg(feature = "json")]
     fn schema<'a>(&self, _: &'a Node, _event: &'a str) -> Option<BoxFuture<'a, Option<String>>> {
+        None
+    }
+
+    /// Returns the certificates of the nodes with this name or key for which this node is the
+    /// proxy, each with its holders.
+    fn certificates(&self, _: &Node, _name: &str) -> Option<Vec<(Certificate, Vec<NodeId>)>> {
         None
     }
 

@@ -343,7 +343,7 @@ impl SimulatedCluster {
         Box::pin(async move {
             let builder = {
                 let mut machines = self.machines.lock();
-                let is_member = |node: &Node| !node.mesh().is_via_hub();
+                let is_member = |node: &Node| !node.live().is_proxied();
                 let running =
                     machines.iter().filter(|machine| machine.running().is_some_and(is_member));
                 let running: Vec<_> = running.map(|machine| machine.addr).collect();
@@ -375,14 +375,14 @@ impl SimulatedCluster {
         let machines = self.machines.lock();
         let nodes =
             |machine: &SimulatedMachine| Some((machine.addr, Node::clone(machine.running()?)));
-        let (leaves, members): (Vec<_>, Vec<_>) =
-            machines.iter().filter_map(nodes).partition(|(_, node)| node.mesh().is_via_hub());
+        let (proxied, members): (Vec<_>, Vec<_>) =
+            machines.iter().filter_map(nodes).partition(|(_, node)| node.live().is_proxied());
         let (addrs, nodes): (Vec<_>, Vec<_>) = members.into_iter().unzip();
         let open = |from, to| self.network.is_open(from, to) && self.network.is_open(to, from);
         let reachability = |from| addrs.iter().map(|to| open(from, *to)).collect();
-        let leaves = leaves.into_iter().map(|(addr, leaf)| (leaf, reachability(addr))).collect();
+        let proxied = proxied.into_iter().map(|(addr, node)| (node, reachability(addr))).collect();
         RunningNodes {
-            leaves,
+            proxied,
             reachability: addrs.iter().map(|from| reachability(*from)).collect(),
             nodes,
         }

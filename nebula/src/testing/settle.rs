@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::select_all;
-use macula::Mesh;
 use macula::identity::NodeId;
 use nebula_util::discard::Discard as _;
 use tokio::sync::watch;
@@ -27,8 +26,8 @@ pub(super) struct RunningNodes {
     pub(super) nodes: Vec<Node>,
     /// For each pair of nodes, whether they can reach each other directly.
     pub(super) reachability: Vec<Vec<bool>>,
-    /// The leaves, which are not among `nodes`, each with the nodes that it can reach.
-    pub(super) leaves: Vec<(Node, Vec<bool>)>,
+    /// The proxied nodes, which are not among `nodes`, each with the nodes that it can reach.
+    pub(super) proxied: Vec<(Node, Vec<bool>)>,
 }
 
 /// Waits until all views agree; with `faults_changed`, until they have agreed for a whole suspicion
@@ -83,30 +82,13 @@ fn mismatches(observed: &RunningNodes) -> Vec<(String, Vec<String>)> {
         let reachable: Vec<_> = reachable.map(|(view, _)| view).collect();
         (local.name.clone(), differences(local, &reachable))
     });
-    let detached = observed.leaves.iter().filter(|(leaf, reaches)| {
-        let reachable =
-            observed.nodes.iter().zip(reaches).filter(|(_, is_reachable)| **is_reachable);
-        is_detached(leaf, reachable.map(|(node, _)| node.mesh()))
+    let proxied = observed.proxied.iter().filter_map(|(node, reaches)| {
+        let members = observed.nodes.iter().zip(reaches).filter(|(_, is_reachable)| **is_reachable);
+        let members: Vec<_> = members.map(|(member, _)| member).collect();
+        let reason = node.features().find_map(|feature| feature.why_unsettled(node, &members))?;
+        Some((node.name().to_owned(), vec![reason.to_owned()]))
     });
-    let detached =
-        detached.map(|(leaf, _)| (leaf.name().to_owned(), vec!["has no hub".to_owned()]));
-    per_node.filter(|(_, mismatches)| !mismatches.is_empty()).chain(detached).collect()
-}
-
-/// Whether none of these nodes is the leaf's hub, although one could be.
-fn is_detached<'a>(leaf: &Node, mut nodes: impl Iterator<Item = &'a Mesh> + Clone) -> bool {
-    let has_capacity = |hub: &Mesh| matches!(hub.leaf_count(), (count, max) if count < max);
-    let is_own = |hub: &Mesh| {
-        leaf.mesh().hub() == Some(hub.id())
-            && hub.leaf(&leaf.id()).is_some_and(|it| lists_services(it.record(), leaf))
-    };
-    !nodes.clone().any(is_own) && nodes.any(|hub| hub.accepts_leaves() && has_capacity(hub))
-}
-
-fn lists_services(record: &macula::directory::NodeRecord, leaf: &Node) -> bool {
-    let served = leaf.served_services();
-    let mut offered = served.iter().filter(|it| it.info().is_served_by_leaves() && !it.is_closed());
-    offered.all(|served| record.services.iter().any(|it| it.name == served.info().service_name()))
+    per_node.filter(|(_, mismatches)| !mismatches.is_empty()).chain(proxied).collect()
 }
 
 fn format_mismatches(mismatches: &[(String, Vec<String>)]) -> String {

@@ -39,7 +39,7 @@ use crate::call::plan::routing::RoutingTable;
 use crate::call::providers::provider_cache::ProviderCache;
 use crate::call::routing::router::Routers;
 use crate::cluster::callers::{CallerDirectory, find_caller};
-use crate::cluster::live::{LiveCluster, run_refresh_loop};
+use crate::cluster::live::{ClusterAccess, LiveCluster, run_refresh_loop};
 use crate::cluster::topology_cell::{self, TopologyCell, UncountedVotesWarning};
 use crate::contract::context::Caller;
 use crate::contract::error::{Error, Result};
@@ -227,7 +227,9 @@ impl NodeBuilder {
             }
 
             // Phase 3: follow the cluster, and record this node's history and metrics.
-            let live = Arc::new(LiveCluster::new());
+            let access =
+                if settings.via_hub { ClusterAccess::Proxied } else { ClusterAccess::Direct };
+            let live = Arc::new(LiveCluster::new(access));
             live.refresh(&mesh, &callers);
             let contracts =
                 Arc::new(ContractRegistry::new(services.values().map(|served| served.info())));

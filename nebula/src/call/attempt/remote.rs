@@ -107,7 +107,7 @@ impl RemoteAttempt {
 
         // The node's load matters only to a call that could go elsewhere.
         let may_request_load =
-            has_alternative && plan.gets_load_reports() && !plan.policy.is_keyed();
+            has_alternative && plan.gets_load_reports() && !plan.policy.is_pinned();
         let ticket = Ticket::remote(began, plan.counts_for_error_rate(), may_request_load);
         // If the proxy fans the call out, the attempt says nothing about its provider.
         let is_delegated = plan.via.route.as_ref().is_some_and(|route| route.fans_out());
@@ -143,7 +143,7 @@ impl RemoteAttempt {
             .send(plan, (args, payload), retains_args, send_immediately)
             .inspect_err(release_ticket)?;
 
-        let needs_barrier = plan.policy.is_keyed() && !response_future.is_sent();
+        let needs_barrier = plan.policy.is_pinned() && !response_future.is_sent();
         Ok(Box::new(Self {
             barrier: needs_barrier.then(|| request.barrier()),
             request,

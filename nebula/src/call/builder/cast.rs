@@ -38,16 +38,16 @@ use crate::contract::info::policy::Policy;
 use crate::contract::payload::method::Method;
 use crate::contract::payload::values::{CallPayload, CallValues};
 
-/// The casts in flight to one actor. Few, so that a call does not wait long behind them.
-const ACTOR_WINDOW: usize = 32;
-/// The casts in flight to a service's actors on one node: well below the default `max_calls_per_peer`.
+/// The pinned casts in flight with one key. Few, so that a call does not wait long behind them.
+const KEY_WINDOW: usize = 32;
+/// The pinned casts in flight to a service on one node: well below the default `max_calls_per_peer`.
 const HOST_WINDOW: usize = 2048;
 /// The casts in flight to a plain method, per provider, unless its contract has `max_concurrent`.
 /// Few, so that they finish within their timeout even if they run one at a time.
 const METHOD_WINDOW: usize = 32;
 /// An actor that waits for a window may be the one that must drain it, so it waits only where the
 /// default mailbox would overflow.
-const WINDOW_BETWEEN_ACTORS: usize = 1024;
+const NESTED_KEY_WINDOW: usize = 1024;
 
 /// A fire-and-forget call of the method `M`: see [`Call::cast`](crate::Call::cast).
 ///
@@ -129,7 +129,7 @@ fn cast(
             // The span moves to the task together with the call.
             Some(span) => UnicastState::Observed(Box::new((call, span))),
         };
-        send(call, payload, spec.method.clone(), (spec.node(), slots)).await
+        send(call, payload, spec.method.clone(), spec.node(), slots).await
     }
     .boxed()
 }
@@ -159,7 +159,7 @@ async fn begin(
     precheck.inspect_err(|error| spec.record_failure(error))?;
     via::restart_for_cast(&mut start.headers, spec.method.names());
 
-    if spec.policy().is_keyed() && spec.client_state.handler_context.is_none() {
+    if spec.policy().is_pinned() && spec.client_state.handler_context.is_none() {
         let defaults = spec.defaults().limits;
         let options = &spec.options;
         let mut limits = defaults.with(options.timeout, options.max_extensions).unwrap_or(defaults);
@@ -210,8 +210,8 @@ async fn begin(
     Ok((UnicastState::Driven(driver), slots))
 }
 
-/// Takes the slots that do not depend on load balancing. That of the actor comes first, so that the
-/// senders of one hot actor do not fill the window of its node.
+/// Takes the slots that do not depend on load balancing. That of the key comes first, so that the
+/// senders of one hot key do not fill the window of its node.
 async fn take_unrouted_slots(
     spec: &mut CallSpec<'_>,
     wait: &SlotWait,
@@ -219,16 +219,16 @@ async fn take_unrouted_slots(
 ) -> Result<Vec<Slot>, CallError> {
     let mut slots = Vec::new();
     let Some(node) = spec.node() else { return Ok(slots) };
-    let actor = if let Policy::Keyed(key) = spec.policy() { Some(key.as_u64()) } else { None };
+    let key = if let Policy::Pinned(key) = spec.policy() { Some(key.as_u64()) } else { None };
     let is_nested = is_actor_waiting();
 
-    let default = if is_nested { WINDOW_BETWEEN_ACTORS } else { ACTOR_WINDOW };
-    if let Some(size) = max_in_flight.or(actor.map(|_| default)) {
-        let window = node.cast_windows.get((spec.method.names().0, "actor", actor), size);
+    let default = if is_nested { NESTED_KEY_WINDOW } else { KEY_WINDOW };
+    if let Some(size) = max_in_flight.or(key.map(|_| default)) {
+        let window = node.cast_windows.get((spec.method.names().0, "actor", key), size);
         slots.push(wait.acquire(spec, window).await?);
     }
 
-    if actor.is_some() && !is_nested {
+    if key.is_some() && !is_nested {
         let window =
             node.cast_windows.get((spec.method.names().0, spec.first_choice()), HOST_WINDOW);
         slots.push(wait.acquire(spec, window).await?);
@@ -242,7 +242,7 @@ fn method_window(spec: &CallSpec<'_>) -> Option<usize> {
     let is_in_handler = current_service().is_some() || spec.client_state.handler_context.is_some();
     let size =
         declared_concurrency(spec).map_or(METHOD_WINDOW, |limit| limit.min(MAX_METHOD_WINDOW));
-    (!is_in_handler && !spec.policy().is_keyed()).then_some(size)
+    (!is_in_handler && !spec.policy().is_pinned()).then_some(size)
 }
 
 /// The window of the own service of a hidden node or a leaf, if the cast goes there. Such a cast
@@ -258,7 +258,8 @@ async fn send(
     mut call: UnicastState<'static>,
     mut payload: Box<dyn CallPayload>,
     method: CalledMethod,
-    (local_node, slots): (Option<Arc<CallingNode>>, Vec<Slot>),
+    local_node: Option<Arc<CallingNode>>,
+    slots: Vec<Slot>,
 ) -> Result<(), CallError> {
     let (started, started_rx) = oneshot::channel();
     let counts = local_node.as_ref().map(|local_node| Arc::clone(&local_node.background.counts));

@@ -1,7 +1,6 @@
 //! Builders for a unicast call: a method, its arguments and its options.
 
 pub(crate) mod cast;
-pub(crate) mod key;
 mod replicas;
 mod routing;
 pub(crate) mod shared_window;
@@ -15,7 +14,6 @@ use crate::call::options::target::ToNode;
 use macula::rpc::admission::Priority;
 
 use crate::call::builder::cast::Cast;
-use crate::call::builder::key::ChoosesNodes;
 use crate::call::builder::unicast::Hedged;
 use crate::call::error::CallError;
 use crate::call::method::CalledMethod;
@@ -25,7 +23,9 @@ use crate::call::options::not_a_future::not_a_future;
 use crate::call::options::picker::{NodePicker, RepeatedPick};
 use crate::call::plan::spec::{CallSpec, CallTarget, UnsentCall};
 use crate::call::plan::state::ClientState;
-use crate::call::quorum::threshold::{AnyTarget, Configured, PickedTarget, Threshold};
+use crate::call::quorum::threshold::{
+    AnyTarget, ChoosesNodes, Configured, PickedTarget, Threshold,
+};
 use crate::call::unicast::future::Unicast;
 use crate::cluster::{IntoSelector, NodeInfo, Nodes};
 use crate::contract::info::Stragglers;
@@ -503,7 +503,7 @@ impl<'a, M: Method, Targets> Call<'a, M, Targets> {
     }
 
     /// Changes the `Targets` typestate.
-    pub(super) fn into_typestate<Other>(self) -> Call<'a, M, Other> {
+    pub(crate) fn into_typestate<Other>(self) -> Call<'a, M, Other> {
         let Self { spec, args, input, .. } = self;
         Call { spec, args, input, targets: PhantomData }
     }

@@ -4,11 +4,10 @@
 use std::sync::Arc;
 
 use crate::call::builder::Call;
-use crate::call::builder::key::ChoosesNodes;
 use crate::call::multicast::agreed::Agreed;
 use crate::call::options::replicas::{FailoverPredicate, ReplicaSet};
 use crate::call::plan::spec::CallTarget;
-use crate::call::quorum::threshold::{Configured, Threshold};
+use crate::call::quorum::threshold::{ChoosesNodes, Configured, Threshold};
 use crate::contract::payload::method::{Error, Idempotent, Method, Value};
 use crate::contract::payload::streams::SentToMany;
 

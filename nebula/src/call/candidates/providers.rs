@@ -61,10 +61,10 @@ impl Candidates {
 
 impl CallProviders<'_> {
     /// The call's routing rules, such as `prefer` and `share`. `None` if it has none, goes through
-    /// a proxy, or calls an actor.
+    /// a proxy, or is pinned.
     fn rules(&self) -> Option<&CallRouting> {
         let rules = self.plan.routing.as_deref().filter(|_| !self.plan.via.is_exclusive())?;
-        (self.candidates.route.is_none() && !self.plan.policy.is_keyed()).then_some(rules)
+        (self.candidates.route.is_none() && !self.plan.policy.is_pinned()).then_some(rules)
     }
 
     /// Describes the local instance, whose load is read directly instead of from a report.
@@ -93,14 +93,12 @@ impl Providers for CallProviders<'_> {
 
     fn policy(&self) -> Policy {
         let Self { local_node, plan, .. } = self;
-        let is_exclusive =
-            || plan.via.route.as_ref().is_some_and(|route| route.has_exclusive_actors());
+        let pins_by_shard = || plan.via.route.as_ref().is_some_and(|route| route.pins_by_shard());
         match (plan.policy, self.candidates.nodes.first()) {
-            // Exclusive actors are placed by their shard.
-            (Policy::Keyed(key), _) if is_exclusive() => Policy::Keyed(key.of_part()),
-            (Policy::Keyed(key), Some(first)) => {
+            (Policy::Pinned(key), _) if pins_by_shard() => Policy::Pinned(key.of_part()),
+            (Policy::Pinned(key), Some(first)) => {
                 let mesh = &local_node.mesh;
-                Policy::Keyed(peers::placement_key(mesh, &first.id, plan.wire_id(), key))
+                Policy::Pinned(peers::placement_key(mesh, &first.id, plan.wire_id(), key))
             }
             // Round robin without a counter keeps the order of the candidates.
             _ if plan.uses_replica_order => Policy::RoundRobin,

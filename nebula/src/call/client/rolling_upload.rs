@@ -3,9 +3,9 @@
 use std::future::poll_fn;
 
 use crate::call::builder::Call;
-use crate::call::builder::key::ChoosesNodes;
 use crate::call::multicast::rolling::Rolling;
 use crate::call::plan::spec::CallTarget;
+use crate::call::quorum::threshold::ChoosesNodes;
 use crate::call::unicast::future::UnicastState;
 use crate::contract::payload::method::{Error, Method, Value};
 use crate::contract::payload::streams::SentToMany;

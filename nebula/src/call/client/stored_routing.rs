@@ -112,7 +112,7 @@ impl StoredRouting {
 /// The key of an actor is stored as a header.
 fn write_policy(policy: Policy) -> Option<(String, u64)> {
     match policy {
-        Policy::Keyed(_) => None,
+        Policy::Pinned(_) => None,
         Policy::Sticky(key) => Some((STICKY.to_owned(), key.as_u64())),
         Policy::StickyBounded(key) => Some((STICKY_BOUNDED.to_owned(), key.as_u64())),
         named => Some((named.to_string(), 0)),

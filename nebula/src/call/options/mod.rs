@@ -247,7 +247,7 @@ impl Options {
     pub fn policy(mut self, policy: Policy) -> Self {
         // An actor key is stored as a policy, and must not be replaced.
         let current = &mut self.extra().policy;
-        *current = current.filter(|current| current.is_keyed()).or(Some(policy));
+        *current = current.filter(|current| current.is_pinned()).or(Some(policy));
         self
     }
 
@@ -327,20 +327,21 @@ impl Options {
         [self, client].into_iter().find_map(|options| options.headers()?.headers.get(key))
     }
 
-    /// Sets a header. An invalid one fails the call when it starts. The header with the actor key
-    /// also routes the call to that actor.
+    /// Sets a header. An invalid one fails the call when it starts. [`KEY_HEADER`] also pins the
+    /// call to the owner of that key.
     pub(crate) fn set_header(&mut self, key: &str, value: &str) {
         self.extra().headers.insert(key, value);
         if key == KEY_HEADER {
-            self.extra().policy = Some(Policy::Keyed(StickyKey::of(value)));
+            self.extra().policy = Some(Policy::Pinned(StickyKey::of(value)));
         }
     }
 
     /// Sets the actor key: `headers` holds only the key header, and `hash` is the key's hash.
+    #[cfg(feature = "actors")]
     pub(crate) fn set_key(&mut self, headers: Headers, hash: StickyKey) {
         let extra = self.extra();
         extra.headers.headers = headers;
-        extra.policy = Some(Policy::Keyed(hash));
+        extra.policy = Some(Policy::Pinned(hash));
     }
 
     pub(crate) fn reject(&mut self, rejection: Refusal) {

@@ -217,12 +217,11 @@ impl CallPlan {
         let has_replicas = matches!(targets, TargetFilter::Among(_));
         let policy = spec.policy();
 
-        // A keyed call stays in the local cluster unless it names a remote cluster (`Cart@hq`).
-        // Otherwise a remote cluster would activate a second actor for the key, for example while
-        // the first actor is moving.
-        let is_local_actor = policy.is_keyed() && !method.names().0.contains('@');
+        // A pinned call stays in the local cluster unless it names a remote cluster (`Cart@hq`).
+        // Otherwise its key would get a second owner there, for example while the key is moving.
+        let is_pinned_here = policy.is_pinned() && !method.names().0.contains('@');
         let mut via = local_node.map(|node| Via::new(node, method)).unwrap_or_default();
-        if is_local_actor || has_replicas || merged.is_local_cluster_only {
+        if is_pinned_here || has_replicas || merged.is_local_cluster_only {
             via.disable_fallback();
         }
 
@@ -323,7 +322,7 @@ impl CallPlan {
             metadata: _,
             spawns_local: _,
         } = self;
-        via.route.is_none() && streams.is_none() && cancellation.is_none() && !policy.is_keyed()
+        via.route.is_none() && streams.is_none() && cancellation.is_none() && !policy.is_pinned()
     }
 
     /// The method's wire id on the current candidates.
@@ -356,7 +355,7 @@ impl CallPlan {
         !matches!(self.targets, TargetFilter::Node(_) | TargetFilter::Among(_))
             && !self.is_multicast
             && self.failover_if.is_none()
-            && !matches!(self.policy, Policy::Sticky(_) | Policy::Keyed(_))
+            && !matches!(self.policy, Policy::Sticky(_) | Policy::Pinned(_))
     }
 
     /// Whether replies can report the load of the method. A proxy would report the load of a node
@@ -488,7 +487,7 @@ impl CallPlan {
     /// Whether the call waits until a node accepts it. A keyed call does, because all nodes reject
     /// it while its actor is moving.
     pub(crate) fn waits_until_accepted(&self) -> bool {
-        self.wait == ProviderWaitLimit::UntilDeadline || self.policy.is_keyed()
+        self.wait == ProviderWaitLimit::UntilDeadline || self.policy.is_pinned()
     }
 
     /// The time until the deadline.

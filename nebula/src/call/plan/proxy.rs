@@ -111,6 +111,11 @@ pub(crate) trait Proxy: Send + Sync {
         None
     }
 
+    /// Whether this node is connected to its cluster through the proxy.
+    fn is_connected(&self, _: &Mesh) -> bool {
+        false
+    }
+
     /// Called with each new view.
     fn refresh(&self, _: &Mesh) {}
 
@@ -139,13 +144,13 @@ pub(crate) trait ProxyRoute: Debug + Send + Sync {
         false
     }
 
-    /// The first and the last hub through which a request to a provider would pass now.
-    fn hubs(&self, _: &Mesh, _: &NodeId) -> Option<[NodeId; 2]> {
+    /// The first and the last intermediate node through which a request to a provider would pass now.
+    fn hops(&self, _: &Mesh, _: &NodeId) -> Option<[NodeId; 2]> {
         None
     }
 
-    /// Whether the providers place their actors by shard.
-    fn has_exclusive_actors(&self) -> bool {
+    /// Whether pinned calls go to the owner of their key's shard, and not to that of the key.
+    fn pins_by_shard(&self) -> bool {
         false
     }
 

@@ -44,7 +44,7 @@ pub(crate) fn describe(mesh: &Mesh, index: usize, node: NodeId) -> Candidate {
     }
 }
 
-/// The key that decides which provider of `method` hosts an actor. An exclusive service places
+/// The key that decides which provider of `method` owns `key`. An exclusive service places
 /// whole shards, so for it this is the hash of the key's shard. `node` is any provider, whose
 /// record shows whether the service is exclusive.
 pub(crate) fn placement_key(mesh: &Mesh, node: &NodeId, method: u64, key: StickyKey) -> StickyKey {

@@ -134,6 +134,18 @@ pub struct Configured;
 #[derive(Clone, Copy, Debug)]
 pub struct PickedTarget;
 
+/// Marks the target typestates in which the caller may choose the nodes.
+#[diagnostic::on_unimplemented(
+    message = "a keyed call always goes to the node that hosts its actor",
+    label = "cannot choose nodes for a keyed call",
+    note = "await the call directly; to call several actors, make one call with `.key(..)` for each"
+)]
+pub trait ChoosesNodes {}
+
+impl ChoosesNodes for AnyTarget {}
+impl ChoosesNodes for Configured {}
+impl ChoosesNodes for PickedTarget {}
+
 #[cfg(test)]
 mod tests {
     use super::*;

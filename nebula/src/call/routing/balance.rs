@@ -29,7 +29,7 @@ pub(super) fn sort(candidates: &mut [Candidate], policy: Policy, counter: u64, r
             Policy::RoundRobin => level.rotate_left((counter % level.len() as u64) as usize),
             Policy::Random => level.shuffle(rng),
             Policy::Closest => closest(level, rng),
-            Policy::Sticky(key) | Policy::StickyBounded(key) | Policy::Keyed(key) => {
+            Policy::Sticky(key) | Policy::StickyBounded(key) | Policy::Pinned(key) => {
                 level.sort_by_cached_key(|candidate| rendezvous(key, candidate.node));
             }
         }

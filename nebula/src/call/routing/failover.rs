@@ -153,7 +153,7 @@ pub(crate) struct FailoverMachine {
     pub(crate) waits_for_capacity: bool,
     /// The call goes to an actor. All nodes but its owner reject it, so the rejections of one round
     /// count as one attempt. That leaves the caller time to learn of a new owner.
-    pub(crate) is_keyed: bool,
+    pub(crate) is_pinned: bool,
     /// The sum of the backoffs while waiting for capacity, in milliseconds.
     waited_ms: u32,
     /// The attempts that count towards `MAX_ATTEMPTS`.
@@ -318,7 +318,7 @@ impl FailoverMachine {
         }
 
         // Neither a wait for capacity nor the search for an actor's owner uses up attempts.
-        let seeks_owner = self.is_keyed && has_next && is_free && failed.executed == Executed::No;
+        let seeks_owner = self.is_pinned && has_next && is_free && failed.executed == Executed::No;
         self.attempts += u32::from(!is_capacity_wait && !seeks_owner);
         self.charged += u32::from(!is_free);
 

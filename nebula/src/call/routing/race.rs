@@ -202,7 +202,7 @@ impl Race {
 
         let is_suspicious = is_stale || (route.failover.has_lost_node() && providers.count() > 1);
         // Calls to an actor would overtake each other while they ping.
-        self.state = if !is_suspicious || providers.policy().is_keyed() {
+        self.state = if !is_suspicious || providers.policy().is_pinned() {
             State::Starting
         } else if is_stale && providers.is_proxied() {
             State::Refreshing { is_new_round: true }
@@ -251,7 +251,7 @@ impl Race {
                     replaces: self.state == State::Replacing,
                 };
                 let may_switch =
-                    !route.dial_alternatives().is_empty() && !providers.policy().is_keyed();
+                    !route.dial_alternatives().is_empty() && !providers.policy().is_pinned();
                 let state = if may_switch { State::Dialling } else { State::Running };
                 *self = Self {
                     state,
@@ -301,7 +301,7 @@ impl Race {
     /// An actor has one node, and the candidates of a proxy share the lane to that proxy.
     #[cold]
     fn on_blocked(&mut self, route: &mut Route, providers: &impl Providers) {
-        if route.has_next() && !providers.is_proxied() && !providers.policy().is_keyed() {
+        if route.has_next() && !providers.is_proxied() && !providers.policy().is_pinned() {
             if route.current().is_none() {
                 // A call that has joined a batch has no ranking yet.
                 route.untried(providers);
@@ -325,7 +325,7 @@ impl Race {
         providers: &impl Providers,
         in_flight: InFlight,
     ) -> Vec<Candidate> {
-        let limit = if providers.policy().is_keyed() { 1 } else { usize::MAX };
+        let limit = if providers.policy().is_pinned() { 1 } else { usize::MAX };
         let untried = route.untried(providers).iter();
         untried
             .filter(|rival| in_flight.admits(providers, rival.index))

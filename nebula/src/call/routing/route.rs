@@ -118,7 +118,7 @@ impl Route {
     fn rank_first(&mut self, providers: &impl Providers) {
         self.count = providers.count();
         match providers.policy() {
-            Policy::Keyed(key) => {
+            Policy::Pinned(key) => {
                 self.ranked = rank_by_key(providers, key, self.rounds.saturating_sub(1).into());
                 self.count = self.ranked.len();
             }

@@ -273,7 +273,7 @@ impl CallDriver {
         let mut has_started = false;
         loop {
             let result = self.poll_attempts(payload, cx);
-            if self.plan.policy.is_keyed() {
+            if self.plan.policy.is_pinned() {
                 self.keep_order(std::mem::take(&mut has_started));
             }
 

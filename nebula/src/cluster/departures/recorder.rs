@@ -96,8 +96,8 @@ impl DepartureRecorder {
 
     /// Call with each new snapshot of the cluster, and the view that it was made from.
     pub(crate) fn refresh(&mut self, mesh: &Mesh, view: Arc<View>, nodes: Nodes) {
-        // A leaf sees only its hub.
-        if mesh.is_via_hub() || mesh.is_draining() {
+        // The view of a proxied node says nothing about departures.
+        if self.live.is_proxied() || mesh.is_draining() {
             return;
         }
 

@@ -130,7 +130,7 @@ impl Departure {
     pub fn is_missed(&self) -> bool {
         let is_infrastructure = self.was_relay
             || self.was_voter
-            || self.tags.iter().any(|tag| tag == macula::fleet::HUB);
+            || self.tags.iter().any(|tag| tag == crate::contract::wire_keys::HUB_TAG);
         let was_in_use = !self.services.is_empty() || self.uptime >= MAX_SCRIPT_UPTIME;
         self.may_still_run() && (is_infrastructure || (was_in_use && !self.is_released()))
     }

@@ -324,7 +324,8 @@ impl ServiceInfo {
 
     /// Whether the service has one actor per key.
     pub const fn is_keyed(&self) -> bool {
-        self.keyed
+        // A keyed contract needs the feature, so without it every branch on this is dead code.
+        cfg!(feature = "actors") && self.keyed
     }
 
     /// Whether the client implements the service trait itself.

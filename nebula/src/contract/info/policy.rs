@@ -63,9 +63,10 @@ pub enum Policy {
     /// provider, a remote node counts as overloaded for that method once its replies take a third
     /// of their timeout.
     Closest,
-    /// The node that hosts the actor of a key. Set on a call together with its key.
+    /// The node that owns a key, whatever its health or load. The calls of one key keep their
+    /// order. Set on a call together with its key.
     #[doc(hidden)]
-    Keyed(StickyKey),
+    Pinned(StickyKey),
     /// Like `Sticky`, but a hot key spills over: see [`Policy::sticky_bounded`].
     StickyBounded(StickyKey),
 }
@@ -76,8 +77,8 @@ impl Policy {
         matches!(self, Self::LocalFirst | Self::Closest)
     }
 
-    pub(crate) fn is_keyed(self) -> bool {
-        matches!(self, Self::Keyed(_))
+    pub(crate) fn is_pinned(self) -> bool {
+        matches!(self, Self::Pinned(_))
     }
 
     /// Routes calls with the same key to the same node, by rendezvous hashing.

@@ -27,8 +27,6 @@ pub(crate) struct PeriodicNodeMetrics {
     unreachable: Gauge,
     /// Registered only on a node with a certificate.
     certificate_expiry: Option<Gauge>,
-    /// The attached leaves and their maximum. Registered only on a hub.
-    hub: Option<[Gauge; 2]>,
     warnings: Vec<(IncidentKind, Gauge)>,
     /// Sent bytes and messages, by kind.
     sent: [(Counter, Counter); 3],
@@ -70,7 +68,6 @@ impl PeriodicNodeMetrics {
             link_failures: counter!("nebula_link_failures_total", "node" => node.clone()),
             dials: counter!("nebula_dials_total", "node" => node.clone()),
             certificate_expiry: None,
-            hub: None,
             rejected_calls: BTreeMap::new(),
             services: BTreeMap::new(),
             quorums: BTreeMap::new(),
@@ -90,17 +87,6 @@ impl PeriodicNodeMetrics {
             let register =
                 || gauge!("nebula_certificate_expiry_seconds", "node" => self.node.clone());
             self.certificate_expiry.get_or_insert_with(register).set(seconds);
-        }
-        if self.hub.is_some() || mesh.accepts_leaves() {
-            let [leaves, capacity] = self.hub.get_or_insert_with(|| {
-                [
-                    gauge!("nebula_hub_leaves", "node" => self.node.clone()),
-                    gauge!("nebula_hub_capacity", "node" => self.node.clone()),
-                ]
-            });
-            let (attached, max) = mesh.leaf_count();
-            leaves.set(attached as f64);
-            capacity.set(if mesh.accepts_leaves() { max as f64 } else { 0.0 });
         }
         let incidents = mesh.incidents();
         let recent = incidents.iter().take_while(|incident| incident.last < WARNING_WINDOW);
@@ -198,7 +184,6 @@ impl Drop for PeriodicNodeMetrics {
         self.lost_nodes.set(0.0);
         self.crash_loops.set(0.0);
         self.unreachable.set(0.0);
-        self.hub.iter().flatten().for_each(|gauge| gauge.set(0.0));
         self.certificate_expiry.iter().for_each(|gauge| gauge.set(0.0));
         self.warnings.iter().for_each(|(_, gauge)| gauge.set(0.0));
         self.set_services(&BTreeMap::new());
@@ -214,8 +199,6 @@ fn describe() {
     describe_gauge!("nebula_warnings", "incidents on this node in the last minute");
     let expiry = "time until this node's certificate expires";
     describe_gauge!("nebula_certificate_expiry_seconds", Unit::Seconds, expiry);
-    describe_gauge!("nebula_hub_leaves", "leaves that are attached to this hub");
-    describe_gauge!("nebula_hub_capacity", "maximum number of leaves, or 0 on a drained hub");
     describe_gauge!("nebula_connections", "connections to other nodes");
     describe_gauge!("nebula_links", "connections whose calls use a TCP or Unix link");
     describe_counter!("nebula_link_failures_total", "links that failed, so that QUIC took over");

@@ -1,4 +1,4 @@
-//! Keeps the calls of one actor key in order while they pass through tasks, slow paths or proxies.
+//! Keeps the calls of one key in order while they pass through tasks, slow paths or proxies.
 //!
 //! A call that cannot take its next step synchronously takes a [`Ticket`], and so does every later
 //! call of its key while any ticket is outstanding. Each proceeds when its ticket is the oldest.
@@ -35,11 +35,11 @@ struct TicketTable {
 struct Entry {
     waker: Option<Waker>,
     position: Position,
-    hubs: Hubs,
+    hops: Hops,
 }
 
-/// The first and the last hub on the path of a request, if it has any.
-pub(crate) type Hubs = Option<[NodeId; 2]>;
+/// The first and the last intermediate node on the path of a request, if it has any.
+pub(crate) type Hops = Option<[NodeId; 2]>;
 
 /// Where the request of a ticket is.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
@@ -105,10 +105,10 @@ impl Ticket {
     }
 
     /// Ready once a request to `node` cannot overtake an earlier call of the key.
-    pub(crate) fn poll_may_send(&self, node: NodeId, hubs: Hubs, cx: &Context<'_>) -> Poll<()> {
-        self.poll_previous(cx, |it| {
-            (it.position, it.hubs) == (Position::Sent(node), hubs)
-                || it.position == Position::Stalled
+    pub(crate) fn poll_may_send(&self, node: NodeId, hops: Hops, cx: &Context<'_>) -> Poll<()> {
+        self.poll_previous(cx, |previous| {
+            (previous.position, previous.hops) == (Position::Sent(node), hops)
+                || previous.position == Position::Stalled
         })
     }
 
@@ -127,9 +127,9 @@ impl Ticket {
     }
 
     /// Call before the position of a new request is set.
-    pub(crate) fn set_hubs(&self, hubs: Hubs) {
+    pub(crate) fn set_hops(&self, hops: Hops) {
         let mut tickets = self.sequencer.tickets.lock();
-        tickets.entries.entry((self.key_hash, self.sequence)).or_default().hubs = hubs;
+        tickets.entries.entry((self.key_hash, self.sequence)).or_default().hops = hops;
     }
 
     pub(crate) fn set_position(&self, position: Position) {
@@ -187,7 +187,7 @@ mod tests {
         assert_eq!(may_send(), [false, false]);
         first.set_position(Position::Sent(one));
         assert_eq!(may_send(), [true, false]);
-        first.set_hubs(Some([other; 2]));
+        first.set_hops(Some([other; 2]));
         assert_eq!(may_send(), [false, false]);
         assert!(second.poll_may_send(one, Some([other; 2]), &cx).is_ready());
         first.set_position(Position::Stalled);

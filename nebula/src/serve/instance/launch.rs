@@ -97,7 +97,7 @@ impl Service {
         // Check that this node may provide the service.
         let Self { source, version, class, metadata, plugins: requested, .. } = self;
         let name: Arc<str> = info.service_name().into();
-        info.check_provider(node.mesh.is_via_hub()).map_err(ServiceError::Record)?;
+        info.check_provider(node.live.is_proxied()).map_err(ServiceError::Record)?;
         let needed = Permission::to_serve(&name, |key| metadata.get(key).map(String::as_str));
         if let Some(needed) = needed.filter(|_| info.is_global()) {
             let authorized = node.mesh.authorize(node.mesh.id(), needed);

@@ -73,7 +73,7 @@ fn keyed_call_tries_three_owners_whatever_their_health_and_then_unreachable_ones
     let mut caller = Caller::new(6);
     caller.policy = Policy::sticky(7);
     let owners = order(&caller);
-    caller.policy = Policy::Keyed(StickyKey::of(&7));
+    caller.policy = Policy::Pinned(StickyKey::of(&7));
     caller.nodes[owners[0]].is_unreachable = true;
     caller.eject(owners[1], Lost);
     assert_eq!(order(&caller), [1, 2, 3, 0].map(|rank| owners[rank]));
@@ -84,7 +84,7 @@ fn each_retry_of_a_keyed_call_also_tries_the_next_lower_ranks() {
     let mut caller = Caller::new(8);
     caller.policy = Policy::sticky(7);
     let owners = Vec::from_iter(Route::preview(&caller).iter().map(|it| it.index));
-    caller.policy = Policy::Keyed(StickyKey::of(&7));
+    caller.policy = Policy::Pinned(StickyKey::of(&7));
     let mut route = Route::new(false);
     for lower in [&owners[..0], &owners[3..6], &owners[6..], &owners[3..6]] {
         route.begin_round(&caller, caller.now);
@@ -238,12 +238,12 @@ fn rejections_of_a_keyed_call_count_once_per_round() {
     let rejected = RetryInfo::from_error(&RpcError::Draining, Executed::No, true);
     let aborted = RetryInfo::from_error(&RpcError::Aborted, Executed::Unknown, true);
     let charged = RetryInfo { is_rejected: false, ..rejected };
-    for (is_keyed, failed, expected) in
+    for (is_pinned, failed, expected) in
         [(false, rejected, 32), (true, rejected, 94), (true, aborted, 32), (true, charged, 32)]
     {
         let caller = Caller::new(3);
         let mut route = caller.route();
-        route.failover.is_keyed = is_keyed;
+        route.failover.is_pinned = is_pinned;
         let attempts = (1..200).find(|_| {
             if !route.has_next() {
                 route.begin_round(&caller, caller.now);

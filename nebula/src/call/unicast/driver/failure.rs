@@ -70,7 +70,8 @@ impl CallDriver {
         }
 
         // The decision of the actor's node is final, because no other node would run the call.
-        let is_retryable = |retry: &RetryInfo| retry.may_retry_node || !self.plan.policy.is_keyed();
+        let is_retryable =
+            |retry: &RetryInfo| retry.may_retry_node || !self.plan.policy.is_pinned();
         let retry = error.retry.filter(is_retryable);
         let rival_limit = self.racer.race().rival_limit();
         let decision = retry
@@ -133,7 +134,7 @@ impl CallDriver {
         let local_node = local_node.as_deref()?;
         let providers = candidates.providers(Some(local_node), plan)?;
         route.failover.waits_for_capacity = plan.waits_for_capacity;
-        route.failover.is_keyed = plan.policy.is_keyed();
+        route.failover.is_pinned = plan.policy.is_pinned();
         let deadline = plan.time_budget.deadline();
         let decision =
             racer.race_mut().on_failure(route, &providers, in_flight, (retry, elapsed), deadline);

@@ -1,8 +1,8 @@
-//! Sends the calls to one actor in the order in which they were made.
+//! Sends the pinned calls of one key in the order in which they were made.
 //!
 //! Requests on a connection's *lane*, the stream that its calls share, arrive in order. So a call
 //! that is written to the lane immediately needs nothing more. Any other call takes a *ticket* from
-//! the calling node's `Sequencer`, which makes later calls to the same actor wait. A call holds a
+//! the calling node's `Sequencer`, which makes later calls of the same key wait. A call holds a
 //! ticket until it ends if:
 //!
 //! - it cannot use the lane immediately, because it needs a connection or a stream of its own;
@@ -28,34 +28,33 @@ use crate::contract::context::cast_terms::CastTerms;
 use crate::contract::info::policy::Policy;
 use crate::contract::info::sticky_key::StickyKey;
 use crate::contract::wire_keys::CAST_HEADER;
-use crate::serve::admission::sequencer::{Hubs, Position};
+use crate::serve::admission::sequencer::{Hops, Position};
 
 impl CallDriver {
-    /// A hash of the service and the actor key, which identifies the actor. `None` unless the call
-    /// is keyed.
-    fn actor(&self) -> Option<u64> {
-        let Policy::Keyed(key) = self.plan.policy else { return None };
+    /// A hash of the service and the key. `None` unless the call is pinned.
+    fn order_key(&self) -> Option<u64> {
+        let Policy::Pinned(key) = self.plan.policy else { return None };
         Some(key.as_u64() ^ StickyKey::of(self.plan.method.names().0).as_u64())
     }
 
-    /// Whether an earlier call to the same actor may not have been delivered yet.
+    /// Whether an earlier call of the same key may not have been delivered yet.
     #[inline]
     pub(crate) fn has_earlier_calls(&self) -> bool {
-        let actor = || self.actor().unwrap_or_default();
-        self.plan.policy.is_keyed()
-            && self.local_node.as_ref().is_some_and(|node| node.sequencer.is_busy(actor))
+        let key = || self.order_key().unwrap_or_default();
+        self.plan.policy.is_pinned()
+            && self.local_node.as_ref().is_some_and(|node| node.sequencer.is_busy(key))
     }
 
-    /// Makes later calls to the same actor wait for this one.
+    /// Makes later calls of the same key wait for this one.
     pub(super) fn take_ticket(&mut self) {
         if self.sequencer_ticket.is_none()
-            && let Some((local_node, actor)) = self.local_node.as_ref().zip(self.actor())
+            && let Some((local_node, key)) = self.local_node.as_ref().zip(self.order_key())
         {
-            self.sequencer_ticket = Some(Box::new(local_node.sequencer.ticket(actor)));
+            self.sequencer_ticket = Some(Box::new(local_node.sequencer.ticket(key)));
         }
     }
 
-    /// Waits for the earlier calls to the same actor, and then finds the candidates.
+    /// Waits for the earlier calls of the same key, and then finds the candidates.
     #[cold]
     pub(crate) fn wait_for_earlier_calls<'a>(mut self: Box<Self>) -> CandidateSearch<'a> {
         self.take_ticket();
@@ -105,8 +104,8 @@ impl CallDriver {
         result
     }
 
-    /// Whether a proxied request to the candidate with this index could overtake an earlier call to
-    /// the actor. If so, the task is woken when that call advances. Always false while this call
+    /// Whether a proxied request to the candidate with this index could overtake an earlier call of
+    /// its key. If so, the task is woken when that call advances. Always false while this call
     /// has an attempt in flight.
     pub(super) fn would_overtake(&self, index: Option<usize>, cx: &Context<'_>) -> bool {
         let Some(ticket) = self.sequencer_ticket.as_ref().filter(|_| self.is_proxied()) else {
@@ -115,23 +114,23 @@ impl CallDriver {
 
         let node = index.and_then(|index| self.candidates.nodes.get(index));
         let poll_turn = |node| match self.plan.streams {
-            None => ticket.poll_may_send(node, self.hubs(&node), cx),
+            None => ticket.poll_may_send(node, self.hops(&node), cx),
             // A proxy does not queue a stream behind other calls.
             Some(_) => ticket.poll_oldest(cx),
         };
         self.running.is_none() && node.is_some_and(|node| poll_turn(node.id).is_pending())
     }
 
-    /// The first and the last hub on the path to `node`, if there are any.
-    fn hubs(&self, node: &NodeId) -> Hubs {
-        self.candidates.route.as_ref()?.hubs(&self.local_node.as_ref()?.mesh, node)
+    /// The first and the last intermediate node on the path to `node`, if there are any.
+    fn hops(&self, node: &NodeId) -> Hops {
+        self.candidates.route.as_ref()?.hops(&self.local_node.as_ref()?.mesh, node)
     }
 
     pub(crate) fn is_proxied(&self) -> bool {
         self.candidates.route.is_some() || self.plan.via.is_exclusive()
     }
 
-    /// Takes, updates or releases the ticket of a keyed call, after each poll of its attempts.
+    /// Takes, updates or releases the ticket of a pinned call, after each poll of its attempts.
     /// `has_started` is whether that was the first poll of an attempt.
     pub(super) fn keep_order(&mut self, has_started: bool) {
         // A proxied call keeps its ticket until it ends. A call with streams is exempt, because
@@ -169,7 +168,7 @@ impl CallDriver {
             _ => Position::Unordered,
         };
         if has_started && let Some(attempt) = &self.running {
-            ticket.set_hubs(self.hubs(&attempt.node().id));
+            ticket.set_hops(self.hops(&attempt.node().id));
         }
         ticket.set_position(position);
     }

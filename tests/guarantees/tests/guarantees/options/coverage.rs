@@ -50,7 +50,7 @@ pub(super) const IN_ADAPTERS: &[(&str, &str)] = &[
 /// The options that change how a request is routed, queued, retried, timed or stopped, with the
 /// reason why no run sets them.
 pub(super) const NOT_DRAWN: &[(&str, &str)] = &[
-    ("Policy::LocalFirst Policy::Keyed", "the defaults, which all other runs have"),
+    ("Policy::LocalFirst Policy::Pinned", "the defaults, which all other runs have"),
     (
         "api::stragglers service::singleton NodeBuilder::replicas_file Quorum::hedge_after \
          ServiceHandle::add_plugin_with ServiceHandle::set_admin",

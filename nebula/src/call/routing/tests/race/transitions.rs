@@ -23,7 +23,7 @@ fn proxied() -> Caller {
 }
 
 fn keyed() -> Caller {
-    Caller { policy: Policy::Keyed(StickyKey::of(&7)), ..connected() }
+    Caller { policy: Policy::Pinned(StickyKey::of(&7)), ..connected() }
 }
 
 impl Model {

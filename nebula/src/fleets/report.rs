@@ -37,7 +37,7 @@ pub(super) fn report(mesh: &Mesh) -> Option<HubReport> {
     let mut services = Vec::from_iter(counts.into_values());
     services.sort_by_key(|(count, _)| Reverse(*count));
     let services = services.into_iter().take(MAX_SERVICES).map(|(_, service)| {
-        let methods = service.methods.iter().take(MAX_METHODS).map(|it| it.name.clone());
+        let methods = service.methods.iter().take(MAX_METHODS).map(|method| method.name.clone());
         (service.name.clone(), methods.collect())
     });
 

@@ -1,4 +1,4 @@
-//! The actor key of a call to a keyed service.
+//! The client of a keyed service: its actor key, and the typestates that require one.
 
 use std::fmt::{self, Write as _};
 
@@ -6,16 +6,13 @@ use macula::rpc::Headers;
 
 use crate::call::builder::Call;
 use crate::call::options::Options;
-use crate::call::quorum::threshold::{AnyTarget, Configured, PickedTarget};
+use crate::call::quorum::threshold::ChoosesNodes;
 use crate::cluster::{NodeInfo, Nodes};
 use crate::contract::info::sticky_key::StickyKey;
 use crate::contract::payload::method::Method;
 use crate::contract::status::Status;
-use crate::contract::wire_keys::KEY_HEADER;
+use crate::contract::wire_keys::{KEY_HEADER, MAX_KEY_BYTES};
 use crate::serve::plugin::Refusal;
-
-/// The maximum length of an actor key, in bytes.
-pub const MAX_KEY_BYTES: usize = 256;
 
 /// Returns the value of the header [`KEY_HEADER`] if it is a valid actor key.
 ///
@@ -23,27 +20,24 @@ pub const MAX_KEY_BYTES: usize = 256;
 ///
 /// Fails if the key is missing, empty or too long. The status code is `key_required` or
 /// `invalid_key`.
-#[doc(hidden)]
 #[inline]
-pub fn check_key(key: Option<&str>) -> Result<&str, Refusal> {
+pub(super) fn check_key(key: Option<&str>) -> Result<&str, Refusal> {
     match key {
         Some(key) if (1..=MAX_KEY_BYTES).contains(&key.len()) => Ok(key),
-        key => Err(bad_key(key.is_some())),
+        Some(_) => Err(invalid_key()),
+        None => Err(missing_key()),
     }
 }
 
-/// The rejection of a key that is invalid or, without `has_key`, missing.
 #[cold]
-fn bad_key(has_key: bool) -> Refusal {
-    Refusal::Denied(if has_key {
-        Status::new("invalid_key", 400, "the actor key must be 1 to 256 bytes long")
-    } else {
-        Status::new(
-            "key_required",
-            400,
-            "this service has one actor per key; send the key in the `nebula-key` header",
-        )
-    })
+fn invalid_key() -> Refusal {
+    Refusal::Denied(Status::new("invalid_key", 400, "the actor key must be 1 to 256 bytes long"))
+}
+
+#[cold]
+fn missing_key() -> Refusal {
+    let message = "this service has one actor per key; send the key in the `nebula-key` header";
+    Refusal::Denied(Status::new("key_required", 400, message))
 }
 
 /// The type parameter of a keyed service's client before `key(..)` has selected an actor.
@@ -77,7 +71,7 @@ impl WithKey {
         let mut options = Options::default();
         match &self.0 {
             Some((headers, hash)) => options.set_key(headers.clone(), *hash),
-            None => options.reject(bad_key(true)),
+            None => options.reject(invalid_key()),
         }
         options
     }
@@ -119,18 +113,6 @@ impl HasKey for WithKey {
 /// Marks a call that goes to a key's actor, on whichever node hosts it.
 #[derive(Clone, Copy, Debug)]
 pub struct OneObject;
-
-/// Marks the target typestates in which the caller may choose the nodes.
-#[diagnostic::on_unimplemented(
-    message = "a keyed call always goes to the node that hosts its actor",
-    label = "cannot choose nodes for a keyed call",
-    note = "await the call directly; to call several actors, make one call with `.key(..)` for each"
-)]
-pub trait ChoosesNodes {}
-
-impl ChoosesNodes for AnyTarget {}
-impl ChoosesNodes for Configured {}
-impl ChoosesNodes for PickedTarget {}
 
 /// No method satisfies the bound: these stubs exist only for their compiler diagnostics.
 #[doc(hidden)]
