@@ -11,6 +11,9 @@ use crate::trust::TrustError;
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StartError {
+    /// The node is a hub or a leaf, but fleets are not compiled.
+    #[error("a hub or a leaf needs the Cargo feature `fleets` of macula")]
+    NeedsFleets,
     /// The listen address is in use or not local.
     #[error("cannot listen on {addr}: {source}; choose another address, or port 0 for any")]
     Bind {
@@ -19,8 +22,8 @@ pub enum StartError {
         /// The underlying OS error.
         source: io::Error,
     },
-    /// The TCP port of a [relay](crate::MeshBuilder::relay_tcp) or of the
-    /// [fallback](crate::MeshBuilder::tcp_fallback) is in use, not permitted or not local.
+    /// The TCP port of a [relay](crate::Settings::relay_tcp) or of the
+    /// [fallback](crate::Settings::tcp_fallback) is in use, not permitted or not local.
     #[error("cannot listen on {addr} for TCP: {source}; {}", tcp_remedy(source))]
     BindTcp {
         /// The address.
@@ -97,7 +100,7 @@ pub enum ServeError {
     /// Two methods have the same wire id.
     #[error("methods `{0}` and `{1}` have the same wire id; rename one of them")]
     MethodCollision(String, String),
-    /// The node is [hidden](crate::MeshBuilder::hidden).
+    /// The node is [hidden](crate::NodeKind::Hidden).
     #[error(
         "cannot serve on a hidden node: other nodes cannot discover it; remove \
          `.hidden(true)`, or use a certificate whose role is not `leaf`"

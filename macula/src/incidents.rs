@@ -118,7 +118,7 @@ named_enum! {
     /// The loader of this keyed service has failed or timed out.
     ActivationFailed = "activation_failed",
     /// Calls with the named node stay on QUIC, which is slower, because a
-    /// [TCP link](crate::MeshBuilder::tcp_links) cannot be opened.
+    /// [TCP link](crate::Settings::tcp_links) cannot be opened.
     NoTcpLink = "no_tcp_link",
     /// This node's bridge exports the named event, which no node has published so far.
     UnpublishedExport = "unpublished_export",

@@ -16,17 +16,21 @@
 //! The crate `nebula` builds typed services on top of this crate.
 
 #![cfg_attr(not(test), warn(clippy::let_underscore_must_use, clippy::unused_result_ok))]
+// The lower layers have a few accessors and wire types that only the optional parts use.
+#![cfg_attr(not(feature = "fleets"), allow(dead_code))]
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
 #[cfg(feature = "fuzzing")]
 #[doc(hidden)]
 #[path = "fuzz.rs"]
 pub mod __fuzz;
+#[cfg(feature = "dht")]
 pub mod dht;
 pub mod directory;
 #[doc(hidden)]
 pub mod disk;
 mod error;
+#[cfg(feature = "fleets")]
 pub mod fleet;
 pub mod identity;
 mod incidents;
@@ -54,7 +58,10 @@ pub use join::{
     parse_advertise, parse_listen,
 };
 pub use limits::Limits;
-pub use mesh::{HeldServices, Mesh, MeshBuilder, MethodCalls, PeerPath, Reach, RelayLimits};
+pub use mesh::{
+    HUB, HeldServices, KeySource, Mesh, MethodCalls, NodeKind, PeerPath, Reach, RelayLimits,
+    Settings, is_hub,
+};
 #[doc(hidden)]
 pub use nebula_util::cancel;
 #[doc(hidden)]
@@ -65,5 +72,6 @@ pub use nebula_util::sync;
 pub use nebula_util::text;
 pub use reports::{MemberChange, MemberEvent, PeerState, Refusal};
 pub use reports::{Traffic, TrafficCount};
+pub use trust::sources::TrustSettings;
 
 pub use transport::{Faults, MemoryNetwork, NatMapping, Transport};

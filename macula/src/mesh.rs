@@ -1,26 +1,20 @@
-//! The public node handle and the tasks behind it: startup and shutdown, connections, joining, and
-//! the published view. Only this module depends on all the others.
+//! The public node handle, and the components behind it.
 //!
-//! # Components
+//! The fields of a component are private, and list the components that it uses and then its own
+//! state. A component reaches nothing except through these fields, which `components.rs` wires.
+//! Most methods of [`Mesh`] are next to the component that they call, so this file has mainly
+//! accessors.
 //!
-//! A node consists of components, each with a file and sometimes a folder of the same name. The
-//! fields of a component are private, and list the components that it uses and then its own state.
-//! A component reaches nothing except through these fields. `components.rs` and `start.rs` do the
-//! wiring. Most methods of [`Mesh`] are next to the component that they call, so this file has
-//! mainly accessors.
+//! A module imports only those that are listed before it:
 //!
-//! A component uses only those that are listed before it:
+//! 1. `base`: the shared state, and `settings`.
+//! 2. `dial`, `own_record`, `own_relays` and `shutdown`: actions of this node.
+//! 3. `gossip`, `join`, `trust` and `directory_sync`: the protocols.
+//! 4. `peers`: the handlers of connections.
+//! 5. `components` and `calls`.
 //!
-//! 1. **Core:** `LocalNode` (settings, tasks and the lower layers), `Reachability`, `Cluster`,
-//!    `JoinStatus`, `Reporter`, `Connections`.
-//! 2. **Actions:** `Dialler`, `RecordPublisher`, `SocketNegotiator`, `Shutdown`.
-//! 3. **Protocols:** `ClaimVerifier`, `Refresher`, `PartialMesh`, `RelayKeeper`, `MemberTracker`,
-//!    `IncidentMonitor`, `SeedDialler`, `JoinTask`, `TrustEnforcer`, `DirectorySync`.
-//! 4. **Handlers:** `ConnectionSupervisor`, `ClusterFollower`, `Attachment`, `HubSearch`, `Hub`,
-//!    `HiddenPeers`, `Dispatcher`, `Acceptor`.
-//!
-//! The one exception is the trait `ChannelOpener`, through which the `Dialler` hands a new
-//! connection up to the `Dispatcher`.
+//! Two traits lead upwards. Through `ChannelOpener`, the `Dialler` hands a new connection to the
+//! `Dispatcher`. Through `FleetHook`, the handlers reach the optional module `fleet`.
 //!
 //! # Lock order
 //!
@@ -33,7 +27,6 @@
 pub(crate) mod base;
 mod calls;
 pub(crate) mod components;
-mod dht;
 pub(crate) mod dial;
 pub(crate) mod directory_sync;
 pub(crate) mod gossip;
@@ -58,11 +51,13 @@ use tokio::sync::{broadcast, watch};
 use tokio::time::Instant;
 
 use self::base::Core;
+pub use self::base::local::NodeKind;
 pub use self::base::reach::{PeerPath, Reach, RelayLimits};
 pub use self::calls::MethodCalls;
 use self::components::MeshInner;
 pub use self::own_record::HeldServices;
-pub use self::settings::MeshBuilder;
+pub use self::peers::referral::{HUB, is_hub};
+pub use self::settings::{KeySource, Settings};
 use crate::directory::{NodeRecord, RecordError, View};
 use crate::identity::NodeId;
 use crate::join::Joining;
@@ -76,12 +71,6 @@ use crate::reports::{MemberChange, MemberEvent, Traffic};
 pub struct Mesh(pub(crate) Arc<Opaque<MeshInner>>);
 
 impl Mesh {
-    /// Returns a builder for a node with this name. Operators and selectors refer to the node as
-    /// `name` or `name@host`. The name need not be unique, but ambiguous names are of little use.
-    pub fn builder(name: impl Into<String>) -> MeshBuilder {
-        MeshBuilder::new(name.into())
-    }
-
     /// Returns the id of this node.
     pub fn id(&self) -> NodeId {
         self.0.core.local.me().id
@@ -92,9 +81,25 @@ impl Mesh {
         &self.0.core.local.name
     }
 
-    /// Whether the node is hidden: see [`MeshBuilder::hidden`].
+    /// Whether the node is hidden: see [`NodeKind::Hidden`].
     pub fn is_hidden(&self) -> bool {
-        self.0.core.local.is_hidden
+        self.0.core.local.is_hidden()
+    }
+
+    /// Whether this node is a [leaf](NodeKind::Leaf), which attaches to a hub.
+    #[inline]
+    pub fn is_via_hub(&self) -> bool {
+        self.0.core.local.is_via_hub()
+    }
+
+    /// Returns the hub to which this leaf is attached now.
+    pub fn hub(&self) -> Option<NodeId> {
+        self.0.fleet.get()?.hub()
+    }
+
+    /// Whether the peer is a leaf of this hub, or the hub of this leaf.
+    pub fn is_attached(&self, peer: &NodeId) -> bool {
+        self.0.core.connections.pool().attached_channel(peer).is_some()
     }
 
     /// The name of this node's realm.
@@ -142,7 +147,7 @@ impl Mesh {
     }
 
     /// Returns the known live nodes and their services, including this node unless it is
-    /// [hidden](MeshBuilder::hidden). Lock-free.
+    /// [hidden](NodeKind::Hidden). Lock-free.
     pub fn view(&self) -> Arc<View> {
         Guard::into_inner(self.0.core.cluster.view())
     }
@@ -209,7 +214,7 @@ impl Mesh {
         view.is_complete() && self.0.core.join_status.has_joined_as_of(view)
     }
 
-    /// Whether this node has [stopped waiting](MeshBuilder::bootstrap_timeout) for its other seeds,
+    /// Whether this node has [stopped waiting](Settings::bootstrap_timeout) for its other seeds,
     /// and has found no peer since. Those seeds may be running behind a partition, so the view says
     /// nothing about the size of the cluster. [`joining`](Self::joining) signals each change.
     pub fn is_standalone(&self) -> bool {
@@ -229,7 +234,7 @@ impl Mesh {
     /// On a member, [`joining`](Self::joining) signals that change.
     pub fn is_provisional(&self) -> bool {
         let Core { local, join_status, .. } = &self.0.core;
-        if !local.is_hidden {
+        if !local.is_hidden() {
             return join_status.is_provisional();
         }
 
@@ -250,7 +255,7 @@ impl Mesh {
     /// member, [`joining`](Self::joining) signals the change.
     ///
     /// An isolated node does not join, unless it has a
-    /// [`bootstrap_timeout`](MeshBuilder::bootstrap_timeout).
+    /// [`bootstrap_timeout`](Settings::bootstrap_timeout).
     ///
     /// ```
     /// # fn example(mesh: &macula::Mesh) {
@@ -259,7 +264,7 @@ impl Mesh {
     /// ```
     pub fn is_isolated(&self) -> bool {
         let Core { local, join_status, .. } = &self.0.core;
-        if !local.is_hidden {
+        if !local.is_hidden() {
             return join_status.is_isolated();
         }
 
@@ -310,7 +315,7 @@ impl Mesh {
         nodes.into_iter().map(get).collect()
     }
 
-    /// Changes the hash that [`MeshBuilder::topology`] sets, and publishes it in a new version of
+    /// Changes the hash that [`Settings::topology`] sets, and publishes it in a new version of
     /// the node's record. Must be called within a Tokio runtime.
     ///
     /// # Errors

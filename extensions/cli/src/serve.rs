@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::middleware::from_fn_with_state;
-use macula::fleet::HUB;
+use macula::HUB;
 use nebula::nodes::RelayLimits;
 use nebula::{Limits, Node, NodeBuilder};
 use nebula_gateway::{Gateway, Tool};

@@ -42,8 +42,9 @@ use self::logic::Participant;
 pub use self::record::{Provider, Providers, Record};
 use self::replicate::Replicator;
 use self::resolve::Resolver;
-use crate::Mesh;
 use crate::identity::NodeId;
+use crate::mesh::Mesh;
+use crate::mesh::components::MeshInner;
 use crate::sync::Mutex;
 
 const RESERVED_PREFIX: &str = "nebula.";
@@ -69,7 +70,7 @@ pub struct Dht {
 }
 
 /// The state that a node's handles share. It does not hold the mesh, which holds it.
-pub(crate) struct DhtState {
+struct DhtState {
     me: NodeId,
     runtime: Handle,
     participant: Mutex<Participant>,
@@ -77,17 +78,38 @@ pub(crate) struct DhtState {
     resolver: Resolver,
 }
 
-impl DhtState {
-    pub(crate) fn new(me: NodeId) -> Arc<Self> {
-        Arc::new(Self {
+/// Plugs the DHT into a node that is starting.
+pub(crate) fn install(node: &MeshInner) {
+    let me = node.core.local.me().id;
+    node.dht.get_or_init(|| {
+        Arc::new(DhtState {
             me,
             runtime: Handle::current(),
             participant: Mutex::new(Participant::new(me)),
             replicator: Replicator::default(),
             resolver: Resolver::new(),
         })
+    });
+}
+
+impl Mesh {
+    /// Returns a handle to the distributed hash table, which costs nothing until it is used.
+    pub fn dht(&self) -> Dht {
+        let state = self.0.dht.get().and_then(|state| Arc::clone(state).downcast().ok());
+        Dht { mesh: self.clone(), state: state.expect("startup installs the DHT") }
     }
 
+    fn has_stopped(&self) -> bool {
+        self.0.core.local.tasks.is_stopped()
+    }
+
+    fn has_leaf_role(&self) -> bool {
+        let policy = self.0.core.local.trust.policy.load();
+        self.is_via_hub() || policy.certs.as_ref().is_some_and(|certs| certs.certificate.is_leaf())
+    }
+}
+
+impl DhtState {
     fn on_local_change(&self, key: &str) {
         self.resolver.invalidate(key);
         self.replicator.wake();
@@ -95,10 +117,6 @@ impl DhtState {
 }
 
 impl Dht {
-    pub(crate) fn new(mesh: Mesh, state: Arc<DhtState>) -> Self {
-        Self { mesh, state }
-    }
-
     /// Publishes this node as a provider of a key, until the returned handle is dropped.
     ///
     /// The record is replicated in the background, in batches; [`flush`](Self::flush) waits for

@@ -52,7 +52,7 @@ impl Dht {
             }
             let _entered = self.state.runtime.enter();
             self.mesh.serve(service(self.state.clone()))?;
-            self.mesh.spawn(self.clone().replicate());
+            self.mesh.0.core.local.tasks.spawn(self.clone().replicate());
             *is_started = true;
         }
         Ok(())

@@ -13,7 +13,7 @@ use super::{Dht, DhtState};
 use crate::directory::View;
 use crate::identity::NodeId;
 use crate::rpc::admission::Gate;
-use crate::rpc::{self, DeadlineBudget, Handler, HandlerError, HandlerFuture, Headers, Incoming};
+use crate::rpc::{self, DeadlineBudget, Handler, HandlerError, HandlerFuture, Incoming};
 
 const SERVICE: &str = "nebula.dht";
 const METHOD: &str = "request";
@@ -62,17 +62,9 @@ impl Dht {
         if node == self.state.me {
             return Ok(self.state.participant.lock().handle(node, request.clone(), Instant::now()));
         }
-        let request = rpc::Request {
-            method: METHOD_ID,
-            key: SIGNATURE_KEY,
-            body: encode(request).into(),
-            headers: Headers::new(),
-            term: DeadlineBudget::fixed(deadline),
-            moved: None,
-            sent: None,
-            leave_if_silent: true,
-            is_paced: false,
-        };
+        let term = DeadlineBudget::fixed(deadline);
+        let mut request = rpc::Request::new(METHOD_ID, SIGNATURE_KEY, encode(request).into(), term);
+        request.leave_if_silent = true;
         let body = self.mesh.call_to(node, request).await.result.map_err(|it| it.to_string())?;
         Reply::decode(&body).ok_or_else(|| "malformed reply".into())
     }

@@ -14,9 +14,10 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::heartbeat::Arrivals;
-use super::{HUB, MUST_MOVE, notify};
+use super::{MUST_MOVE, notify};
 use crate::directory::{NodeRecord, NodeStatus, OptionalFields};
 use crate::identity::NodeId;
+use crate::mesh::HUB;
 use crate::mesh::Mesh;
 use crate::mesh::base::Core;
 use crate::mesh::base::cluster::Cluster;
@@ -42,22 +43,11 @@ const FORMER_HUB_TIMEOUT: Duration = Duration::from_secs(10);
 const RECONNECT_SPREAD: Duration = Duration::from_millis(500);
 
 impl Mesh {
-    /// Returns the hub to which this leaf is attached now.
-    ///
-    /// ```
-    /// # fn example(leaf: &macula::Mesh) {
-    /// let is_online = leaf.hub().is_some();
-    /// # }
-    /// ```
-    pub fn hub(&self) -> Option<NodeId> {
-        Some(self.0.attachment.state.borrow().channel.as_ref()?.link.peer.id)
-    }
-
     /// Waits until this leaf is attached. Returns the hub, and a future for the end of that
     /// attachment. This method is cancel safe.
     #[doc(hidden)]
     pub async fn attachment(&self) -> (NodeId, impl Future<Output = ()> + Send + '_) {
-        let mut states = self.0.attachment.state.subscribe();
+        let mut states = self.fleet().attachment.state.subscribe();
         // The sender lives as long as `self`, so waiting cannot fail.
         let channel = loop {
             if let Some(channel) = states.borrow_and_update().channel.clone() {
@@ -77,15 +67,8 @@ impl Mesh {
     /// unless the hub has refilled them, and resets that count. `hub_quota` is in calls per second.
     #[doc(hidden)]
     pub fn take_unpaced_calls(&self, hub_quota: Option<u32>) -> u64 {
-        let channel = self.0.attachment.state.borrow().channel.clone();
+        let channel = self.fleet().attachment.state.borrow().channel.clone();
         channel.map_or(0, |channel| channel.take_unpaced_calls(hub_quota))
-    }
-
-    /// Whether this node attaches to a hub.
-    #[doc(hidden)]
-    #[inline]
-    pub fn is_via_hub(&self) -> bool {
-        self.0.core.local.is_via_hub
     }
 }
 

@@ -5,11 +5,11 @@
 
 use bytes::Bytes;
 
+use super::FORWARD;
 use super::table::Leaf;
-use super::{FORWARD, is_hub};
 use crate::directory::NodeRecord;
 use crate::identity::NodeId;
-use crate::mesh::Mesh;
+use crate::mesh::{HUB, Mesh, is_hub};
 use crate::rpc::signed::{DELIVER, denied, malformed};
 use crate::rpc::{HandlerError, LEAF_DENIAL};
 use crate::trust::access::Permission;
@@ -55,12 +55,6 @@ impl Mesh {
         Ok(NextHop { node: hub, method: DELIVER, key, body: delivery })
     }
 
-    /// Whether a connected node has only the rights of a leaf.
-    pub fn is_leaf_peer(&self, peer: &NodeId) -> bool {
-        self.leaf(peer).is_some()
-            || self.hidden_peer_certificate(peer).is_some_and(|it| it.is_leaf())
-    }
-
     pub(super) fn check_sender(
         &self,
         sender: NodeId,
@@ -70,7 +64,7 @@ impl Mesh {
             self.require_record(&sender)?;
             // That hub has checked its leaf.
             let is_from_hub =
-                self.0.core.cluster.record(&sender).is_some_and(|it| it.tags.contains(super::HUB));
+                self.0.core.cluster.record(&sender).is_some_and(|it| it.tags.contains(HUB));
             let is_permitted = is_from_hub && claims.is_leaf;
             return is_permitted
                 .then_some(())
@@ -80,15 +74,6 @@ impl Mesh {
             return Err(denied("a leaf cannot call as a member"));
         }
         self.require(sender, self.permission_to_call(claims.service, claims.method))
-    }
-
-    /// A member's call can overtake its record, which has its tags and its certificate. The member
-    /// must then retry, whereas a denial would be final.
-    fn require_record(&self, node: &NodeId) -> Result<(), HandlerError> {
-        let core = &self.0.core;
-        let is_pending = core.cluster.record(node).is_none()
-            && core.connections.any_channel(node).is_some_and(|it| !it.link.has_hidden_node);
-        if is_pending { Err(HandlerError::Draining) } else { Ok(()) }
     }
 
     pub(super) fn check_leaf(
@@ -112,25 +97,5 @@ impl Mesh {
             return Err(HandlerError::Draining);
         }
         self.require(record.node, Permission::to_serve(claims.service, |_| None))
-    }
-
-    /// Like [`authorize`](Self::authorize), for a handler.
-    ///
-    /// # Errors
-    ///
-    /// The policy denies the permission, or cannot decide without a member's record.
-    pub fn require(
-        &self,
-        node: NodeId,
-        permission: Option<Permission<'_>>,
-    ) -> Result<(), HandlerError> {
-        let Some(permission) = permission.filter(|it| !self.is_granted(node, *it)) else {
-            return Ok(());
-        };
-        if self.denial(node, permission).is_some() {
-            self.require_record(&node)?;
-        }
-        let authorized = self.authorize(node, permission);
-        authorized.map_err(|denial| HandlerError::Denied(denial.to_reply()))
     }
 }

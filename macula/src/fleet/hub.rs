@@ -2,38 +2,31 @@
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use rand::seq::IndexedRandom;
 use tokio::sync::Semaphore;
 use tokio::task::coop::consume_budget;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep_until};
 
 use super::shedding::{Shedding, Verdict};
 use super::table::{Leaf, LeafTable};
-use super::{MUST_MOVE, is_hub, notify};
+use super::{MUST_MOVE, notify};
 use crate::dht::{DhtError, Record};
-use crate::directory::{NodeRecord, NodeStatus, View};
+use crate::directory::NodeRecord;
 use crate::identity::NodeId;
-use crate::incidents::IncidentKind;
 use crate::mesh::Mesh;
 use crate::mesh::base::Core;
 use crate::mesh::base::cluster::Cluster;
 use crate::mesh::base::connections::Connections;
 use crate::mesh::base::local::LocalNode;
-use crate::mesh::base::reporter::Reporter;
+use crate::mesh::peers::referral::{Referrer, sample};
 use crate::rpc::CallControl;
 use crate::rpc::channel::Channel;
 use crate::rpc::signed::NodeClock;
 use crate::sync::Mutex;
-use crate::text::Safe;
-use crate::trust::Certificate;
-use crate::util::log_throttle::{LogSubject, LogTopic};
-use crate::wire::fleet_message::{
-    CurrentHub, EncodedOffer, HubAddr, HubList, MAX_KNOWN_HUBS, Offer, Rejection,
-};
-use crate::wire::{FleetMessage, Message, TrustMessage};
+use crate::wire::fleet_message::{CurrentHub, EncodedOffer, HubList, Offer, Rejection};
+use crate::wire::{FleetMessage, Message};
 
 /// A device that has rebooted with a new key must not be locked out by its dead connection.
 const MAX_LEAVES_PER_NAME: usize = 2;
@@ -41,9 +34,6 @@ const MAX_LEAVES_PER_NAME: usize = 2;
 const MAX_REPLACED: usize = 1024;
 /// The leaves of a draining hub are spread over this time each, to pace their handshakes.
 const HANDOVER_TIME_PER_LEAF: Duration = Duration::from_millis(1);
-/// The time for a rejection to arrive before its connection is closed.
-const REJECTION_LINGER: Duration = Duration::from_secs(2);
-
 #[doc(hidden)]
 impl Mesh {
     /// Starts or resumes attaching leaves, if this node has the hub's tag.
@@ -51,21 +41,21 @@ impl Mesh {
         // Callers ask all hubs for a leaf that is not in the DHT.
         let log = |error: &DhtError| tracing::debug!(target: "macula::fleet", %error, "cannot publish leaves in the DHT");
         if let Ok(publish) = self.dht().publisher().inspect_err(log) {
-            self.0.hub.table.lock().publish =
+            self.fleet().hub.table.lock().publish =
                 Some(Box::new(move |key| publish(Record::new(key)).inspect_err(log).ok()));
         }
-        self.0.hub.is_accepting.store(true, SeqCst);
+        self.fleet().hub.is_accepting.store(true, SeqCst);
     }
 
     /// Whether this hub attaches further leaves, if it has the capacity.
     pub fn accepts_leaves(&self) -> bool {
-        self.0.hub.is_accepting.load(SeqCst)
+        self.fleet().hub.is_accepting.load(SeqCst)
     }
 
     /// Stops attaching leaves, and asks those that are attached to move `within` this time. Returns
     /// whether there is another hub.
     pub fn redirect_leaves(&self, within: Duration) -> bool {
-        let hub = &self.0.hub;
+        let hub = &self.fleet().hub;
         hub.is_accepting.store(false, SeqCst);
         self.ask_leaves_to_move(within)
     }
@@ -73,9 +63,9 @@ impl Mesh {
     /// While `on`, this hub keeps only the leaves that find no other. Each call with `on` makes the
     /// attached leaves search again.
     pub fn shed_leaves(&self, on: bool) {
-        let table = self.0.hub.table.lock();
+        let table = self.fleet().hub.table.lock();
         let attached = || table.all().into_iter().map(|it| it.record().node);
-        *self.0.hub.shedding.lock() = on.then(|| Shedding::new(attached(), Instant::now()));
+        *self.fleet().hub.shedding.lock() = on.then(|| Shedding::new(attached(), Instant::now()));
         drop(table);
         if on {
             self.ask_leaves_to_move(Duration::MAX);
@@ -83,8 +73,8 @@ impl Mesh {
     }
 
     fn ask_leaves_to_move(&self, within: Duration) -> bool {
-        let hub = &self.0.hub;
-        let others = hub.other_hubs();
+        let hub = &self.fleet().hub;
+        let others = hub.referrer.other_hubs();
         let within = within.min(HANDOVER_TIME_PER_LEAF * hub.leaf_count());
         let within_ms = within.as_millis().try_into().unwrap_or(u16::MAX);
         for leaf in self.leaves() {
@@ -96,30 +86,30 @@ impl Mesh {
 
     /// The number of leaves that are attached to this node, and its capacity.
     pub fn leaf_count(&self) -> (usize, usize) {
-        (self.0.hub.table.lock().len(), self.0.core.local.limits.max_leaves)
+        (self.fleet().hub.table.lock().len(), self.0.core.local.limits.max_leaves)
     }
 
     /// The leaves that are attached to this node, sorted by id.
     pub fn leaves(&self) -> Vec<Leaf> {
-        self.0.hub.table.lock().all()
+        self.fleet().hub.table.lock().all()
     }
 
     /// The attached leaves whose names equal this one up to the `@`.
     pub fn leaves_with_short_name(&self, name: &str) -> Vec<Leaf> {
-        self.0.hub.table.lock().with_short_name(name).cloned().collect()
+        self.fleet().hub.table.lock().with_short_name(name).cloned().collect()
     }
 
     /// The version of the table of leaves, and the leaves that have changed since an earlier one,
     /// unless that is too old or from another run.
     pub fn leaf_changes(&self, since: Option<u64>) -> (u64, Option<BTreeSet<NodeId>>) {
-        let table = self.0.hub.table.lock();
+        let table = self.fleet().hub.table.lock();
         (table.version(), since.and_then(|it| table.changed_since(it)))
     }
 
     /// The first lost hub that this node has heard of only from its leaves. That may be this node
     /// before a restart.
     pub fn hub_lost_by_leaves(&self) -> Option<NodeId> {
-        self.0.hub.lost_by_leaves.get().copied()
+        self.fleet().hub.lost_by_leaves.get().copied()
     }
 
     /// The leaf that has made this call, if it is attached by the call's connection. Otherwise a
@@ -136,15 +126,15 @@ impl Mesh {
 
     /// An attached leaf.
     pub fn leaf(&self, id: &NodeId) -> Option<Leaf> {
-        self.0.hub.table.lock().get(id).cloned()
+        self.fleet().hub.table.lock().get(id).cloned()
     }
 }
 
-/// Every member has one, because a member that is no hub tells leaves where to go.
+/// The attached leaves, of which a node that is no hub has none.
 pub(crate) struct Hub {
     local: Arc<LocalNode>,
     cluster: Arc<Cluster>,
-    reporter: Arc<Reporter>,
+    referrer: Arc<Referrer>,
     connections: Arc<Connections>,
     /// Locked before the connection pool.
     table: Mutex<LeafTable>,
@@ -153,23 +143,20 @@ pub(crate) struct Hub {
     shedding: Mutex<Option<Shedding>>,
     lost_by_leaves: OnceLock<NodeId>,
     replaced: Arc<Semaphore>,
-    /// The other hubs in a view. The list is replaced only when it changes.
-    other_hubs: Mutex<(Weak<View>, Arc<[HubAddr]>)>,
 }
 
 impl Hub {
-    pub(crate) fn new(core: &Core) -> Arc<Self> {
+    pub(crate) fn new(core: &Core, referrer: &Arc<Referrer>) -> Arc<Self> {
         Arc::new(Self {
             local: core.local.clone(),
             cluster: core.cluster.clone(),
-            reporter: core.reporter.clone(),
+            referrer: referrer.clone(),
             connections: core.connections.clone(),
             table: Mutex::new(LeafTable::new(core.local.server.verifier.clock.at(Instant::now()))),
             is_accepting: AtomicBool::new(false),
             shedding: Mutex::default(),
             lost_by_leaves: OnceLock::new(),
             replaced: Arc::new(Semaphore::new(MAX_REPLACED)),
-            other_hubs: Mutex::default(),
         })
     }
 
@@ -182,19 +169,14 @@ impl Hub {
         current: Option<CurrentHub>,
     ) -> bool {
         let name = offer.name();
-        let known_hubs = self.other_hubs();
+        let known_hubs = self.referrer.other_hubs();
         let hubs = sample(&known_hubs);
         if let Some(former) = current.as_ref().filter(|it| it.leaves == MUST_MOVE) {
             self.note_former_hub(&channel.link.peer.id, former.id);
         }
-        // Verifying the other hub's certificate costs as much as verifying the leaf's.
-        let must_compare = current.filter(|hub| {
-            !self.local.trust.has_revocations()
-                || !self.send_revocation(channel, self.certificate_of(hub))
-        });
-        let inserted = if !self.local.is_hub {
-            Err(Rejection::NotHub)
-        } else if must_compare.is_some_and(|hub| !self.is_better_than(&hub)) {
+
+        let must_compare = current.filter(|hub| !self.referrer.report_revoked_hub(channel, hub));
+        let inserted = if must_compare.is_some_and(|hub| !self.is_better_than(&hub)) {
             Err(Rejection::NoBetter)
         } else {
             certify(channel, name, offer).and_then(|offer| {
@@ -285,28 +267,8 @@ impl Hub {
     }
 
     fn reject(&self, channel: &Arc<Channel>, name: &str, reason: Rejection) {
-        let hubs = sample(&self.other_hubs());
-        let incident = match reason {
-            Rejection::Full(_) => Some((IncidentKind::HubFull, "")),
-            Rejection::Invalid(_) => Some((IncidentKind::LeafRejected, name)),
-            Rejection::NotHub if hubs.0.is_empty() => Some((IncidentKind::LeafRejected, name)),
-            Rejection::NotHub | Rejection::NotAccepting | Rejection::NoBetter => None,
-        };
-        if let Some((kind, subject)) = incident {
-            let reason = reason.to_string();
-            self.reporter.note_incident(kind, subject, &reason);
-            if let Some(left_out) = self.reporter.may_log(LogTopic::Refused, LogSubject::ThisNode) {
-                let leaf = Safe(&name[..name.floor_char_boundary(255)]);
-                tracing::warn!(target: "macula::fleet", %leaf, reason = %Safe(&reason), left_out, "leaf rejected");
-            }
-        }
         self.detach(channel);
-        notify(channel, FleetMessage::Rejected { reason, hubs });
-        let link = Arc::clone(&channel.link);
-        self.local.tasks.spawn(async move {
-            link.closed.run_until_cancelled(sleep(REJECTION_LINGER)).await;
-            link.close();
-        });
+        self.referrer.reject(channel, name, reason);
     }
 
     pub(crate) fn update(&self, channel: &Arc<Channel>, offer: &EncodedOffer) {
@@ -326,7 +288,7 @@ impl Hub {
     }
 
     pub(crate) fn heartbeat(&self, channel: &Arc<Channel>, clock: u64) {
-        let hubs = self.other_hubs();
+        let hubs = self.referrer.other_hubs();
         let mut table = self.table.lock();
         let Some(leaf) = table.on_channel(channel) else {
             // A leaf that gets replies to its own calls would not notice that it was replaced.
@@ -367,7 +329,7 @@ impl Hub {
                 let NodeRecord { name, tags, .. } = &offer.record;
                 let certificate = channel.link.trust.lock().proofs.certificate.clone();
                 if is_excluded {
-                    self.send_revocation(&channel, Some(Arc::clone(&certs.certificate)));
+                    self.referrer.send_revocation(&channel, &certs.certificate);
                     self.reject(&channel, name, Rejection::NotAccepting);
                 } else if certificate.is_some_and(|it| !it.id.covers(name) || it.id.tags != *tags) {
                     self.update(&channel, &offer.encode());
@@ -377,39 +339,8 @@ impl Hub {
         }
     }
 
-    fn certificate_of(&self, hub: &CurrentHub) -> Option<Arc<Certificate>> {
-        let trust = &self.local.trust;
-        trust.policy.load().verify_credential(&hub.credential, hub.id, trust.now()).ok()
-    }
-
-    /// Sends the revocation of a certificate, and returns whether there is one.
-    fn send_revocation(&self, channel: &Channel, certificate: Option<Arc<Certificate>>) -> bool {
-        let entry = certificate.and_then(|it| self.local.trust.revocation_of(&it));
-        entry.is_some_and(|it| {
-            channel.link.send(Message::Trust(TrustMessage::Revocation(it))).is_ok()
-        })
-    }
-
     fn leaf_count(&self) -> u32 {
         count(&self.table.lock())
-    }
-
-    fn other_hubs(&self) -> Arc<[HubAddr]> {
-        let view = self.cluster.view();
-        let (cached_view, cached) = &mut *self.other_hubs.lock();
-        if cached_view.as_ptr() != Arc::as_ptr(&view) {
-            *cached_view = Arc::downgrade(&view);
-            let me = self.local.me().id;
-            let hubs = Vec::from_iter(view.nodes().iter().filter_map(|node| {
-                let record = node.record.as_deref().filter(|it| is_hub(it) && it.node != me)?;
-                let is_usable = record.status == NodeStatus::Serving && !record.needs_relay();
-                is_usable.then(|| HubAddr { addr: node.addr, tcp_port: record.tcp_port() })
-            }));
-            if **cached != *hubs {
-                *cached = hubs.into();
-            }
-        }
-        Arc::clone(cached)
     }
 }
 
@@ -439,8 +370,4 @@ fn immediate_redirect() -> FleetMessage {
 
 fn count(table: &LeafTable) -> u32 {
     table.len().try_into().unwrap_or(u32::MAX)
-}
-
-fn sample(hubs: &[HubAddr]) -> HubList {
-    HubList(hubs.sample(&mut rand::rng(), MAX_KNOWN_HUBS).copied().collect())
 }

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use crate::identity::NodeId;
 use crate::mesh::Mesh;
 use crate::rpc::signed::{DELIVER, FORWARD, MAX_VALIDITY, NodeClock};
-use crate::rpc::{DeadlineBudget, Headers, Request, RpcError};
+use crate::rpc::{DeadlineBudget, Request, RpcError};
 use crate::wire::signed_call::{Claims, Destination, Seal, Ticket, encode};
 use crate::wire::total_len;
 
@@ -110,7 +110,7 @@ impl Mesh {
             } else {
                 local.server.verifier.tags(&local.trust)
             },
-            is_leaf: local.is_via_hub
+            is_leaf: local.is_via_hub()
                 || policy.certs.as_ref().is_some_and(|it| it.certificate.is_leaf()),
             credential: &policy.credential,
             service: &address.service,
@@ -145,15 +145,5 @@ impl Mesh {
 
 /// Creates a request to a method of the hub's service.
 pub fn hub_request(method: u64, body: Bytes, term: DeadlineBudget) -> Request {
-    Request {
-        method,
-        key: [0; 8],
-        body,
-        headers: Headers::new(),
-        term,
-        moved: None,
-        sent: None,
-        leave_if_silent: false,
-        is_paced: false,
-    }
+    Request::new(method, [0; 8], body, term)
 }

@@ -268,7 +268,7 @@ impl RuntimeDir {
 
 /// Returns the realms in which this user runs nodes on this machine, sorted. An unreadable
 /// directory counts as empty. `runtime_dir` is as in
-/// [`MeshBuilder::runtime_dir`](crate::MeshBuilder::runtime_dir).
+/// [`Settings::runtime_dir`](crate::Settings::runtime_dir).
 ///
 /// ```
 /// for realm in macula::local_realms(None) {

@@ -15,7 +15,7 @@ use crate::text::Safe;
 /// The port used for a seed that has neither a port nor an SRV record.
 ///
 /// Nodes do not listen on this port by default. To be reachable by its host name alone, a node must
-/// be configured to listen on it ([`MeshBuilder::listen`](crate::MeshBuilder::listen)).
+/// be configured to listen on it ([`Settings::listen`](crate::Settings::listen)).
 pub const DEFAULT_PORT: u16 = 9443;
 
 /// The SRV service name for a seed that is a bare host.

@@ -1,8 +1,9 @@
 //! Wires the components together. Each constructor takes only components that already exist, so
 //! the dependencies have no cycle.
 
+use std::any::Any;
 use std::fs::File;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 
 use futures_util::future::BoxFuture;
 use quinn::Connection;
@@ -16,15 +17,14 @@ use super::gossip::refresh::Refresher;
 use super::gossip::verify::ClaimVerifier;
 use super::own_record::RecordPublisher;
 use super::peers::dispatch::Dispatcher;
+use super::peers::fleet_hook::FleetSlot;
 use super::peers::hidden::ClusterFollower;
 use super::peers::hidden_peers::HiddenPeers;
 use super::peers::links::SocketNegotiator;
+use super::peers::referral::Referrer;
 use super::peers::upkeep::ConnectionSupervisor;
 use super::shutdown::Shutdown;
 use super::trust::TrustEnforcer;
-use crate::dht::DhtState;
-use crate::fleet::attachment::Attachment;
-use crate::fleet::hub::Hub;
 use crate::identity::SecretKey;
 use crate::join::local_peers::PublishedAddressFiles;
 use crate::rpc::channel::Channel;
@@ -33,7 +33,6 @@ use crate::transport::socket::handshake::SocketConfig;
 
 /// The components of a node. Only startup and the methods of [`crate::Mesh`] see all of them.
 pub(crate) struct MeshInner {
-    pub(crate) dht: Arc<DhtState>,
     pub(crate) core: Core,
     pub(crate) dialler: Arc<Dialler>,
     pub(crate) publisher: Arc<RecordPublisher>,
@@ -46,10 +45,12 @@ pub(crate) struct MeshInner {
     pub(crate) directory: Arc<DirectorySync>,
     pub(crate) supervisor: Arc<ConnectionSupervisor>,
     pub(crate) follower: Arc<ClusterFollower>,
-    pub(crate) attachment: Arc<Attachment>,
-    pub(crate) hub: Arc<Hub>,
+    pub(crate) referrer: Arc<Referrer>,
     pub(crate) hidden_peers: Arc<HiddenPeers>,
     pub(crate) dispatcher: Arc<Dispatcher>,
+    pub(crate) fleet: FleetSlot,
+    /// The state of the DHT. Filled during startup, and empty without the feature `dht`.
+    pub(crate) dht: OnceLock<Arc<dyn Any + Send + Sync>>,
 }
 
 impl MeshInner {
@@ -76,9 +77,10 @@ impl MeshInner {
                 ConnectionSupervisor::new(&core, &dialler, &sockets, &members, &enforcer);
             let follower =
                 ClusterFollower::new(&core, &dialler, &members, &enforcer, &directory, &supervisor);
-            let attachment = Attachment::new(&core, &publisher, &enforcer, &supervisor);
-            let hub = Hub::new(&core);
-            let hidden_peers = HiddenPeers::new(&core, &enforcer, &directory, &supervisor, &hub);
+            let referrer = Referrer::new(&core);
+            let fleet = FleetSlot::default();
+            let hidden_peers =
+                HiddenPeers::new(&core, &enforcer, &directory, &supervisor, &referrer, &fleet);
             let dispatcher = Dispatcher::new(
                 &core,
                 &dialler,
@@ -89,7 +91,6 @@ impl MeshInner {
                 &follower,
             );
             Self {
-                dht: DhtState::new(core.local.me().id),
                 core,
                 dialler,
                 publisher,
@@ -102,10 +103,11 @@ impl MeshInner {
                 directory,
                 supervisor,
                 follower,
-                attachment,
-                hub,
+                referrer,
                 hidden_peers,
                 dispatcher,
+                fleet,
+                dht: OnceLock::new(),
             }
         })
     }
@@ -117,9 +119,11 @@ impl ChannelOpener for MeshInner {
         connection: Connection,
         admitted: AdmittedPeer,
     ) -> BoxFuture<'_, Arc<Channel>> {
-        if self.core.local.is_via_hub {
+        if self.core.local.is_via_hub()
+            && let Some(fleet) = self.fleet.get()
+        {
             let link = self.supervisor.link(connection, admitted, true);
-            return Box::pin(std::future::ready(self.attachment.open_channel(link)));
+            return Box::pin(std::future::ready(fleet.open_dialled(link)));
         }
         Box::pin(self.dispatcher.open_channel(connection, admitted, true))
     }

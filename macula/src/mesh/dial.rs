@@ -127,7 +127,7 @@ impl Dialler {
                 .map_err(|error| DialError::Address(error.to_string()))?;
             let established =
                 connection.insert(connecting.await.map_err(AdmissionError::from_dial)?);
-            if self.local.is_via_hub {
+            if self.local.is_via_hub() {
                 slow_timeout
                     .get_or_init(|| dial_timeout.max(began.elapsed() * HANDSHAKES_PER_DIAL));
             }

@@ -156,7 +156,7 @@ impl DirectorySync {
                 }
                 if self.local.is_partial {
                     self.admit_by_record(&record);
-                } else if !self.local.is_hidden {
+                } else if !self.local.is_hidden() {
                     self.check_generation(record);
                 }
             }
@@ -228,7 +228,7 @@ impl DirectorySync {
         // A hidden node gets the member list from its contact node.
         if has_settled && self.local.is_partial {
             self.partial_mesh.remove_members_missing_in(link, &remote_digest);
-        } else if has_settled && !self.local.is_hidden {
+        } else if has_settled && !self.local.is_hidden() {
             self.check_members_missing_in(&remote_digest);
         }
         self.connections.send_batch(link, newer, Message::Record);

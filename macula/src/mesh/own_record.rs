@@ -104,7 +104,7 @@ impl RecordPublisher {
         change: impl FnOnce(&mut NodeRecord),
         before_publish: impl FnOnce(),
     ) -> Result<(), RecordError> {
-        if self.local.is_hidden {
+        if self.local.is_hidden() {
             // A hidden node publishes no record.
             before_publish();
             self.leaf_changed.notify_one();
@@ -277,7 +277,7 @@ impl RecordPublisher {
 
         old = self.local.server.services.load_full();
         let grows = services.len() > old.services().len();
-        if grows && self.local.is_hidden && !self.local.is_via_hub {
+        if grows && self.local.is_hidden() && !self.local.is_via_hub() {
             return Err(ServeError::Hidden);
         }
         next = Arc::new(old.with(&services)?);
@@ -310,7 +310,7 @@ impl RecordPublisher {
     /// record is never updated.
     fn is_published(&self, table: &ServiceTable) -> bool {
         let record = self.cluster.state().local_record().record().clone();
-        !self.local.is_via_hub
+        !self.local.is_via_hub()
             && record.services == table.records()
             && record.optional.standings == table.standings()
     }

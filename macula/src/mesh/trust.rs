@@ -28,7 +28,7 @@ use bytes::Bytes;
 use tokio::time::timeout_at;
 
 use self::access::PolicyWarnings;
-pub(crate) use self::reload::LoadedTrust;
+pub(crate) use self::reload::{LoadedTrust, WatchedFiles};
 use self::warnings::LoggedWarnings;
 use super::Mesh;
 use super::base::Core;
@@ -64,7 +64,7 @@ impl Mesh {
     /// ```
     pub fn trust_status(&self) -> TrustStatus {
         let peers = self.0.hidden_peers.peer_certificates().into_iter();
-        let (attached, others) = peers.partition(|(node, _)| self.leaf(node).is_some());
+        let (attached, others) = peers.partition(|(node, _)| self.is_attached(node));
         self.0.core.local.trust.status_with_peers(others, attached)
     }
 
@@ -265,7 +265,7 @@ impl TrustEnforcer {
         }
 
         let summary = self.local.trust.revocations.lock().set_hash();
-        let shares_revocations = !is_attached && !self.local.is_via_hub;
+        let shares_revocations = !is_attached && !self.local.is_via_hub();
         if shares_revocations
             && std::mem::replace(&mut trust.sent_revocations_hash, summary) != summary
         {
@@ -435,13 +435,13 @@ impl TrustEnforcer {
         let Some(member) = self.cluster.member(&record.node) else { return };
         // A hidden node tells no member, so the cluster may keep listing this one. It is noted as
         // omitted from this node's view.
-        if self.local.is_hidden && !self.local.is_via_hub {
+        if self.local.is_hidden() && !self.local.is_via_hub() {
             self.cluster.state().omitted.insert(record.node, (record.name.clone(), error.clone()));
         }
 
         self.members.on_membership(MembershipOutput::Down(member));
         self.cluster.publish();
-        if !self.local.is_hidden {
+        if !self.local.is_hidden() {
             // Nodes keep dialling a dead member, but not one that has left.
             self.local.membership.send_detached(if error.is_revoked() {
                 MembershipInput::Left(member)

@@ -90,6 +90,23 @@ pub struct Request {
     pub is_paced: bool,
 }
 
+impl Request {
+    /// Creates a request without headers, which waits for its reply until the deadline.
+    pub fn new(method: u64, key: [u8; 8], body: Bytes, term: DeadlineBudget) -> Self {
+        Self {
+            method,
+            key,
+            body,
+            headers: Headers::new(),
+            term,
+            moved: None,
+            sent: None,
+            leave_if_silent: false,
+            is_paced: false,
+        }
+    }
+}
+
 /// The outcome of a request.
 #[derive(Clone, Debug)]
 pub struct Response {

@@ -174,7 +174,7 @@ pub enum TrustError {
     /// A [`Token`](super::Token) is invalid for this reason.
     #[error("cannot use the token: {0}")]
     Token(String),
-    /// The node [requires a policy](crate::MeshBuilder::require_policy), and has none for this reason.
+    /// The node [requires a policy](crate::TrustSettings::require_policy), and has none for this reason.
     #[error("an access policy is required, but {0}")]
     PolicyRequired(String),
 }

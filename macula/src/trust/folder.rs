@@ -49,7 +49,7 @@ pub(crate) struct CertFolder {
 }
 
 impl Certificate {
-    /// Reads the certificate in a [directory](crate::MeshBuilder::certs), and verifies it against
+    /// Reads the certificate in a [directory](crate::TrustSettings::certs), and verifies it against
     /// the CAs, the key and the policy there. An expired certificate is not an error.
     ///
     /// ```no_run

@@ -27,16 +27,50 @@ const CERTS_ENV: &str = "MACULA_CERTS";
 const REQUIRE_POLICY_ENV: &str = "MACULA_REQUIRE_POLICY";
 const ALLOW_COOKIE_ENV: &str = "MACULA_ALLOW_COOKIE";
 
-/// The settings of [`MeshBuilder`](crate::MeshBuilder) that concern trust.
-#[derive(Debug, Default)]
-pub(crate) struct TrustSettings {
-    pub(crate) cookie: Option<Cookie>,
-    pub(crate) accepted_cookie: Option<Cookie>,
-    pub(crate) certs: Option<PathBuf>,
-    pub(crate) token: Option<Token>,
-    pub(crate) allow_cookie: Option<bool>,
-    pub(crate) require_policy: Option<bool>,
-    pub(crate) ignores_certs_in_env: bool,
+/// The [settings](crate::Settings) by which nodes authenticate each other.
+#[derive(Clone, Debug, Default)]
+pub struct TrustSettings {
+    /// The cluster secret, which the nodes of the realm share. By default it is read from the
+    /// environment variable `MACULA_COOKIE`, else from the file `<realm>.cookie` in the
+    /// configuration directory. A missing file is created with a random secret.
+    pub cookie: Option<Cookie>,
+    /// A second cluster secret that the node accepts, for a rotation without downtime.
+    ///
+    /// Unless [`cookie`](Self::cookie) is set, the default is `MACULA_ACCEPTED_COOKIE`. If the
+    /// secret comes from its file, the accepted one can be in `<realm>.accepted-cookie`, and both
+    /// files are reloaded every two seconds.
+    pub accepted_cookie: Option<Cookie>,
+    /// Authenticates nodes by [certificates](crate::trust) instead of a cluster secret. The default
+    /// is the directory in `MACULA_CERTS`, if that is set.
+    ///
+    /// The directory has these files, which are reloaded every two seconds:
+    ///
+    /// | file | content |
+    /// |---|---|
+    /// | `ca.crt` | the trusted CAs |
+    /// | `tls.crt` | the node's certificate with its [`SpiffeId`](crate::trust::SpiffeId), and then any intermediates |
+    /// | `tls.key` | its private key, which must not be world-readable |
+    /// | `revoked.pem` | optional: [revocations](crate::Mesh::export_revocations) |
+    /// | `policy.toml` | optional: what each node may do; see the page "Access policy" of the manual |
+    ///
+    /// Startup fails unless the certificate has the node's realm, and for a node that is not
+    /// hidden, its name and tags. A certificate with the role `leaf` makes the node
+    /// [hidden](crate::NodeKind::Hidden).
+    pub certs: Option<PathBuf>,
+    /// Authenticates by the certificates of a token, instead of any secret or directory.
+    pub token: Option<Token>,
+    /// Whether a node with certificates also proves and accepts its cluster secret, as it must
+    /// during a migration. Names and tags are then not proved.
+    ///
+    /// The default is `MACULA_ALLOW_COOKIE`. If neither is set, a node that finds both certificates
+    /// and a secret fails to start.
+    pub allow_cookie: Option<bool>,
+    /// Whether the node fails to start without a `policy.toml` in its certificate directory. The
+    /// default is `MACULA_REQUIRE_POLICY`, or false.
+    pub require_policy: Option<bool>,
+    /// Ignores `MACULA_CERTS` and `MACULA_ALLOW_COOKIE`, as a node on an in-memory network always
+    /// does. If the node has certificates, it also ignores `MACULA_COOKIE`.
+    pub ignores_certs_in_env: bool,
 }
 
 /// Where the secrets and certificates of a node come from.

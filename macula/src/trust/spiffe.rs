@@ -27,7 +27,7 @@ pub enum Role {
     Member,
     /// A member that can also [revoke](crate::Mesh::revoke) certificates.
     Admin,
-    /// A [hidden](crate::MeshBuilder::hidden) node that can only call the services that are
+    /// A [hidden](crate::NodeKind::Hidden) node that can only call the services that are
     /// [open to leaves](crate::rpc::Handler::is_open_to_leaves).
     Leaf,
 }

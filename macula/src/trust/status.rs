@@ -25,7 +25,7 @@ pub struct TrustStatus {
     /// The [fingerprint](crate::identity::Cookie::fingerprint) of the cluster secret. `None` if the node
     /// accepts only certificates.
     pub cookie: Option<String>,
-    /// The fingerprint of the [accepted secret](crate::MeshBuilder::accept_cookie).
+    /// The fingerprint of the [accepted secret](crate::TrustSettings::accepted_cookie).
     pub accepted_cookie: Option<String>,
     /// The node's own certificate.
     pub certificate: Option<Certificate>,

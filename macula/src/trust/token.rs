@@ -55,7 +55,7 @@ struct Content<'a> {
 }
 
 impl Token {
-    /// Creates a token from a [certificate directory](crate::MeshBuilder::certs). It includes the
+    /// Creates a token from a [certificate directory](crate::TrustSettings::certs). It includes the
     /// `identities` of the directory's `policy.toml`, by which the device recognises its callers.
     ///
     /// # Errors

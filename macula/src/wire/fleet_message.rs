@@ -139,7 +139,7 @@ impl FleetMessage {
         super::put_postcard(out, self);
     }
 
-    pub(super) fn decode(bytes: &[u8]) -> Result<Self, WireError> {
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, WireError> {
         if bytes.len() > MAX_LANE_FRAME_BYTES {
             return Err(WireError::FrameTooLong {
                 length: bytes.len(),

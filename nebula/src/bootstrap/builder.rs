@@ -95,13 +95,13 @@ impl NodeBuilder {
     /// quotes, hidden characters (those of [`macula::text::is_hidden`]) and any of `&|!@(),;`. A
     /// node has at most 64 tags.
     pub fn tag(mut self, tag: impl Into<String>) -> Self {
-        self.settings.tags.push(tag.into());
+        self.settings.mesh.tags.push(tag.into());
         self
     }
 
     /// Adds tags, by which selectors choose nodes.
     pub fn tags<T: Into<String>>(mut self, tags: impl IntoIterator<Item = T>) -> Self {
-        self.settings.tags.extend(tags.into_iter().map(Into::into));
+        self.settings.mesh.tags.extend(tags.into_iter().map(Into::into));
         self
     }
 
@@ -109,7 +109,7 @@ impl NodeBuilder {
     ///
     /// A name has 1 to 64 letters, digits, `.`, `_` and `-`, and does not start with `.`.
     pub fn realm(mut self, realm: impl Into<String>) -> Self {
-        self.settings.realm = Some(realm.into());
+        self.settings.mesh.realm = realm.into();
         self
     }
 
@@ -139,7 +139,7 @@ impl NodeBuilder {
     /// By default, a node listens on a free port of the loopback interface. It listens on all
     /// interfaces if it has a seed on another machine or a seed file, uses `lan`, or is hidden.
     pub fn listen(mut self, address: SocketAddr) -> Self {
-        self.settings.listen = Some(address);
+        self.settings.mesh.listen = Some(address);
         self
     }
 
@@ -148,14 +148,14 @@ impl NodeBuilder {
     /// By default, the address follows the machine's. After a change, calls work again within 5 s
     /// if some connected peer has kept its address.
     pub fn advertise(mut self, address: SocketAddr) -> Self {
-        self.settings.advertise = Some(address);
+        self.settings.mesh.advertise = Some(address);
         self
     }
 
     /// Sets how other nodes reach this node. Defaults to [`Reach::Auto`], unless the node listens
     /// only locally or uses an in-memory network.
     pub fn reach(mut self, reach: Reach) -> Self {
-        self.settings.reach = Some(reach);
+        self.settings.mesh.reach = Some(reach);
         self
     }
 
@@ -177,7 +177,7 @@ impl NodeBuilder {
     /// # }
     /// ```
     pub fn relay(mut self, limits: RelayLimits) -> Self {
-        self.settings.relay = Some(limits);
+        self.settings.mesh.relay = Some(limits);
         self
     }
 
@@ -205,8 +205,8 @@ impl NodeBuilder {
     /// # }
     /// ```
     pub fn relay_tcp(mut self, addr: SocketAddr) -> Self {
-        self.settings.relay.get_or_insert_default();
-        self.settings.relay_tcp = Some(addr);
+        self.settings.mesh.relay.get_or_insert_default();
+        self.settings.mesh.relay_tcp = Some(addr);
         self
     }
 
@@ -214,7 +214,7 @@ impl NodeBuilder {
     /// all nodes do, they form a cluster without UDP and without relays. Defaults to `false`.
     ///
     /// The node then opens no [TCP links](Self::tcp_links), and fails to start if the port is taken.
-    /// [`macula::MeshBuilder::tcp_fallback`] has the details.
+    /// [`macula::Settings::tcp_fallback`] has the details.
     ///
     /// Loopback addresses are never tunnelled, and the CLI needs no setting.
     ///
@@ -222,7 +222,7 @@ impl NodeBuilder {
     /// let replica = nebula::Node::builder("api").seed("nodes:9443").tcp_fallback(true);
     /// ```
     pub fn tcp_fallback(mut self, on: bool) -> Self {
-        self.settings.tcp_fallback = on;
+        self.settings.mesh.tcp_fallback = on;
         self
     }
 
@@ -236,7 +236,7 @@ impl NodeBuilder {
     /// let quic_only = nebula::Node::builder("api").tcp_links(false).unix_links(false);
     /// ```
     pub fn tcp_links(mut self, on: bool) -> Self {
-        self.settings.tcp_links = on;
+        self.settings.mesh.tcp_links = on;
         self
     }
 
@@ -246,7 +246,7 @@ impl NodeBuilder {
     /// **A Unix link is not encrypted.** It connects only processes of the same user, after both
     /// have proved that they are the ends of the authenticated QUIC connection.
     pub fn unix_links(mut self, on: bool) -> Self {
-        self.settings.unix_links = on;
+        self.settings.mesh.unix_links = on;
         self
     }
 
@@ -315,29 +315,29 @@ impl NodeBuilder {
     }
 
     /// Sets whether the node connects only to the members that it needs: see
-    /// [`MeshBuilder::partial_mesh`](macula::MeshBuilder::partial_mesh). Defaults to `false`.
+    /// [`Settings::partial_mesh`](macula::Settings::partial_mesh). Defaults to `false`.
     ///
     /// Bridges set this for their outer node. It saves nothing on a node that uses events, shared
     /// state or keyed services, because these contact every member.
     pub fn partial_mesh(mut self, on: bool) -> Self {
-        self.settings.partial_mesh = on;
+        self.settings.mesh.partial_mesh = on;
         self
     }
 
     /// Adds a seed, an address through which the node joins the cluster: `10.0.0.1:9443`,
     /// `[::1]:9443`, `host:port`, `host` or `name@host`. See
-    /// [`MeshBuilder::seed`](macula::MeshBuilder::seed) for the meaning of each form.
+    /// [`Settings::seeds`](macula::Settings::seeds) for the meaning of each form.
     ///
     /// A connection through a load balancer moves to the seed's own address after 3 s.
     pub fn seed(mut self, address: impl Into<String>) -> Self {
-        self.settings.seeds.push(address.into());
+        self.settings.mesh.seeds.push(address.into());
         self
     }
 
     /// Adds the seeds in this file, one per line; a `#` starts a comment. The file may change while
-    /// the node runs: see [`MeshBuilder::seed_file`](macula::MeshBuilder::seed_file).
+    /// the node runs: see [`Settings::seed_files`](macula::Settings::seed_files).
     pub fn seed_file(mut self, path: impl Into<PathBuf>) -> Self {
-        self.settings.seed_files.push(path.into());
+        self.settings.mesh.seed_files.push(path.into());
         self
     }
 
@@ -345,21 +345,21 @@ impl NodeBuilder {
     /// commas or white space. Defaults to `true`. A node on an in-memory network never reads the
     /// variable.
     pub fn seeds_from_env(mut self, on: bool) -> Self {
-        self.settings.seeds_from_env = on;
+        self.settings.mesh.seeds_from_env = on;
         self
     }
 
     /// Sets whether nodes of the same realm, user and machine discover each other without seeds,
     /// through the runtime directory. Defaults to `true`.
     pub fn local_discovery(mut self, on: bool) -> Self {
-        self.settings.local_discovery = on;
+        self.settings.mesh.local_discovery = on;
         self
     }
 
     /// Sets the directory through which nodes on this machine find each other, instead of the
     /// default directory of the user.
     pub fn runtime_dir(mut self, dir: impl Into<PathBuf>) -> Self {
-        self.settings.runtime_dir = Some(dir.into());
+        self.settings.mesh.runtime_dir = Some(dir.into());
         self
     }
 
@@ -377,20 +377,20 @@ impl NodeBuilder {
     /// This needs the feature `lan`, and UDP port 5353.
     #[cfg(feature = "lan")]
     pub fn lan(mut self, on: bool) -> Self {
-        self.settings.lan = on;
+        self.settings.mesh.lan = on;
         self
     }
 
     /// Sets the node's size, count and time limits.
     pub fn limits(mut self, limits: Limits) -> Self {
-        self.settings.limits = Some(limits);
+        self.settings.mesh.limits = limits;
         self
     }
 
     /// Sets where the node's I/O runs: on the runtime that starts the node (the default), or on a
     /// dedicated thread.
     pub fn io(mut self, io: Io) -> Self {
-        self.settings.io = io;
+        self.settings.mesh.io = io;
         self
     }
 
@@ -561,7 +561,7 @@ impl NodeBuilder {
     /// Sets how long startup waits for another node. Defaults to 5 seconds. After that, `start`
     /// returns and the node keeps retrying in the background.
     pub fn join_timeout(mut self, timeout: Duration) -> Self {
-        self.settings.join_timeout = timeout;
+        self.settings.mesh.join_timeout = timeout;
         self
     }
 
@@ -584,7 +584,7 @@ impl NodeBuilder {
     /// let node = nebula::Node::builder("db-1").bootstrap_timeout(std::time::Duration::MAX);
     /// ```
     pub fn bootstrap_timeout(mut self, timeout: Duration) -> Self {
-        self.settings.bootstrap_timeout = Some(timeout);
+        self.settings.mesh.bootstrap_timeout = Some(timeout);
         self
     }
 

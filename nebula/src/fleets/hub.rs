@@ -15,8 +15,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
+use macula::HUB;
 use macula::Mesh;
-use macula::fleet::{FORWARD, HUB, MULTICAST};
+use macula::fleet::{FORWARD, MULTICAST};
 use macula::rpc::admission::Gate;
 use macula::rpc::{
     Answer, Handled, Handler, HandlerError, HandlerFuture, Incoming, Method, Service, StopReason,

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use macula::HUB;
 use macula::IncidentKind;
-use macula::fleet::HUB;
 use nebula_util::backoff::Backoff;
 use tokio::time::{Instant, sleep};
 

@@ -25,9 +25,9 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
+use macula::HUB;
 use macula::Mesh;
 use macula::directory::View;
-use macula::fleet::HUB;
 use macula::identity::NodeId;
 use macula::trust::Certificate;
 

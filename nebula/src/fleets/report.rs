@@ -3,8 +3,8 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use macula::HUB;
 use macula::Mesh;
-use macula::fleet::HUB;
 use macula::identity::NodeId;
 use macula::trust::Certificate;
 use nebula_util::collect::CollectMap as _;

@@ -66,7 +66,7 @@ impl Cluster {
     pub(crate) fn new(local: &Arc<LocalNode>, local_record: SignedRecord) -> Arc<Self> {
         Arc::new(Self {
             local: local.clone(),
-            state: Mutex::new(ClusterState::new(local_record, local.is_hidden)),
+            state: Mutex::new(ClusterState::new(local_record, local.is_hidden())),
             view: ArcSwap::default(),
             publish_lock: Mutex::default(),
             has_changes: Notify::default(),
@@ -254,7 +254,7 @@ impl Cluster {
             // The new entry of a node, or `None` to remove the node from the view.
             let node_view = |id: NodeId| {
                 // A hidden node does not appear in its own view.
-                let is_visible_self = id == me.id && !self.local.is_hidden;
+                let is_visible_self = id == me.id && !self.local.is_hidden();
                 let member = if is_visible_self { Some(&me) } else { state.members.get(&id) };
                 let addr = member.map(|member| member.addr);
                 // `permitted_record` adds the entry again if services are still denied.

@@ -80,8 +80,8 @@ pub enum PeerPath {
     /// disappeared.
     Relayed(Option<NodeId>),
     /// Packets go over a TCP connection to this address, which may be a proxy. One of the two nodes
-    /// is a [relay](crate::MeshBuilder::relay_tcp) or has the
-    /// [TCP fallback](crate::MeshBuilder::tcp_fallback), and UDP is blocked between them.
+    /// is a [relay](crate::Settings::relay_tcp) or has the
+    /// [TCP fallback](crate::Settings::tcp_fallback), and UDP is blocked between them.
     Tcp(SocketAddr),
 }
 
@@ -127,19 +127,14 @@ impl ObservedAddr {
 impl Reachability {
     /// `may_need_relay` is false if the node's address was configured, or if it does not use
     /// relays.
-    pub(crate) fn new(
-        local: &Arc<LocalNode>,
-        route_targets: Option<RouteTargets>,
-        is_addr_guess: bool,
-        may_need_relay: bool,
-        is_relay: bool,
-        has_tcp_port: bool,
-    ) -> Arc<Self> {
+    pub(crate) fn new(local: &Arc<LocalNode>, config: ReachConfig) -> Arc<Self> {
+        let ReachConfig { route_targets, is_addr_guess, may_need_relay, is_relay, has_tcp_port } =
+            config;
         Arc::new(Self {
             local: local.clone(),
             is_addr_guess: is_addr_guess.into(),
             route_targets: route_targets.into(),
-            may_need_relay: may_need_relay && !is_relay,
+            may_need_relay,
             is_relay,
             has_tcp_port,
             uses_tcp: Default::default(),
@@ -272,8 +267,8 @@ impl NodeRecord {
         self.addrs.contains(&NodeIdPrefix::new(&self.node).relay_addr())
     }
 
-    /// The node's TCP port, if it is a [relay over TCP](crate::MeshBuilder::relay_tcp) or has the
-    /// [TCP fallback](crate::MeshBuilder::tcp_fallback).
+    /// The node's TCP port, if it is a [relay over TCP](crate::Settings::relay_tcp) or has the
+    /// [TCP fallback](crate::Settings::tcp_fallback).
     pub fn tcp_port(&self) -> Option<u16> {
         self.optional.tcp_port
     }

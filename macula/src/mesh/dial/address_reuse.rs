@@ -63,7 +63,7 @@ impl Dialler {
             }
             // The peer may have connected from a new address in the meantime.
             let current = this.connections.channel(&peer.id);
-            if current.is_none() && !this.local.is_hidden {
+            if current.is_none() && !this.local.is_hidden() {
                 this.local.membership.send(MembershipInput::Lost(peer)).await;
             }
             this.connections.pool().dial_done(peer.id, &check);
@@ -77,7 +77,7 @@ impl Dialler {
         let addr = self.local.me().addr;
         let (predecessors, other_members): (Vec<Member>, Vec<_>) =
             self.cluster.state().members().values().partition(|member| member.addr == addr);
-        if predecessors.is_empty() || self.local.is_hidden || self.local.is_partial {
+        if predecessors.is_empty() || self.local.is_hidden() || self.local.is_partial {
             return;
         }
         let announce = |member: Member| async move {

@@ -1,5 +1,5 @@
 //! Partial mesh: a member that connects only to its *neighbours*, so that its idle traffic does
-//! not depend on the size of the realm. See [`crate::MeshBuilder::partial_mesh`].
+//! not depend on the size of the realm. See [`crate::Settings::partial_mesh`].
 //!
 //! SWIM needs a path between any two members, so such a node sends no probes of its own, although
 //! it answers those of others. It uses two other mechanisms:
@@ -42,7 +42,7 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 const PING_AFTER_IDLE: Duration = Duration::from_secs(2);
 
 impl Mesh {
-    /// Sets the members to which a node in a [partial mesh](crate::MeshBuilder::partial_mesh)
+    /// Sets the members to which a node in a [partial mesh](crate::Settings::partial_mesh)
     /// connects even without calls, typically because they want to call it and cannot dial it. Has
     /// no effect in a full mesh. Replaces the previous sets; open connections stay open.
     ///

@@ -202,7 +202,7 @@ impl Refresher {
             let Ok(channel) = self.dialler.channel_to(node, addr).await else { break };
             let is_new = channel.link.since.elapsed() < MAX_NEW_CONNECTION_AGE;
             let has_record = self.cluster.state().replica().get(&node).is_some();
-            if is_new || !has_record || self.local.is_hidden {
+            if is_new || !has_record || self.local.is_hidden() {
                 channel.link.lane.push_if_open(&Message::Pull(vec![node]));
                 // If the peer's lane is full, its record follows its next ping response.
                 if !answers_ping(&channel).await {

@@ -143,7 +143,7 @@ impl JoinTask {
     /// attempts.
     pub(super) fn publish_progress(&mut self) {
         // A peer counts as met once its member table has arrived and the view shows another member.
-        let local_node_count = usize::from(!self.local.is_hidden);
+        let local_node_count = usize::from(!self.local.is_hidden());
         let has_other_members = self.cluster.view().nodes().len() > local_node_count;
         let has_met_peer = self.join_status.has_member_table() && has_other_members;
 

@@ -319,7 +319,7 @@ impl SeedDialler {
             Vec::from_iter(self.cluster.state().members().values().filter(is_replaced).copied());
         // Relays behind one load balancer may advertise the same address, and both respond.
         for member in replaced.into_iter().filter(|member| self.is_suspect(&member.id)) {
-            if self.local.is_hidden {
+            if self.local.is_hidden() {
                 self.members.mark_down(member);
             } else {
                 self.local.membership.send(MembershipInput::Lost(member)).await;

@@ -74,7 +74,7 @@ impl Dispatcher {
         let joining = admitted.introduction.optional.is_joining;
         let requested_members = admitted.requested_members;
         let link = self.supervisor.link(connection, admitted, dialled);
-        if self.local.is_hidden {
+        if self.local.is_hidden() {
             return self.follower.open_member_channel(link);
         }
         // This node requested the member table of the peer.

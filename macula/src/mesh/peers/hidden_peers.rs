@@ -9,10 +9,11 @@ use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
+use super::fleet_hook::{FleetHook, FleetSlot};
 use super::hidden::hash_members;
+use super::referral::Referrer;
 use super::upkeep::ConnectionSupervisor;
 use crate::directory::facts::{MAX_BATCH_ENTRIES, MAX_LOAD_REPORT_BYTES, encode_batch};
-use crate::fleet::hub::Hub;
 use crate::identity::NodeId;
 use crate::limits::{MAX_HIDDEN_PEERS, MAX_LEAF_PEERS};
 use crate::membership::MembershipInput;
@@ -27,6 +28,7 @@ use crate::rpc::channel::{Channel, ControlMessageHandler};
 use crate::sync::Mutex;
 use crate::transport::link::{LaneStream, PeerLink};
 use crate::trust::Certificate;
+use crate::wire::fleet_message::Rejection;
 use crate::wire::{FleetMessage, Message};
 
 /// Maximum total size of the load reports sent to a hidden node.
@@ -41,7 +43,8 @@ pub(crate) struct HiddenPeers {
     enforcer: Arc<TrustEnforcer>,
     directory: Arc<DirectorySync>,
     supervisor: Arc<ConnectionSupervisor>,
-    hub: Arc<Hub>,
+    referrer: Arc<Referrer>,
+    fleet: FleetSlot,
     hidden_permits: Arc<Semaphore>,
     /// Separate permits for leaves, so that they cannot lock out the CLI.
     leaf_permits: Arc<Semaphore>,
@@ -55,7 +58,8 @@ impl HiddenPeers {
         enforcer: &Arc<TrustEnforcer>,
         directory: &Arc<DirectorySync>,
         supervisor: &Arc<ConnectionSupervisor>,
-        hub: &Arc<Hub>,
+        referrer: &Arc<Referrer>,
+        fleet: &FleetSlot,
     ) -> Arc<Self> {
         Arc::new(Self {
             local: core.local.clone(),
@@ -65,7 +69,8 @@ impl HiddenPeers {
             enforcer: enforcer.clone(),
             directory: directory.clone(),
             supervisor: supervisor.clone(),
-            hub: hub.clone(),
+            referrer: referrer.clone(),
+            fleet: fleet.clone(),
             hidden_permits: Arc::new(Semaphore::new(MAX_HIDDEN_PEERS)),
             leaf_permits: Arc::new(Semaphore::new(MAX_LEAF_PEERS)),
             links: Mutex::default(),
@@ -112,6 +117,33 @@ impl HiddenPeers {
         }
         // No outgoing call uses the channel, and it closes gracefully when this node stops.
         self.connections.pool().retire(channel);
+    }
+
+    /// Returns `None` unless this node is a hub.
+    fn hub(&self) -> Option<&dyn FleetHook> {
+        self.fleet.get().filter(|_| self.local.is_hub).map(|hook| &**hook)
+    }
+
+    /// Handles a leaf's request to attach, offer or heartbeat, and returns whether that has
+    /// attached the leaf.
+    fn on_leaf_message(&self, channel: &Arc<Channel>, message: FleetMessage) -> bool {
+        if let Some(hub) = self.hub() {
+            return hub.on_leaf_message(channel, message);
+        }
+
+        if let FleetMessage::Attach { offer, current, .. } = message {
+            if let Some(hub) = current {
+                self.referrer.report_revoked_hub(channel, &hub);
+            }
+            self.referrer.reject(channel, offer.name(), Rejection::NotHub);
+        }
+        false
+    }
+
+    fn detach(&self, channel: &Arc<Channel>) {
+        if let Some(hub) = self.hub() {
+            hub.detach(channel);
+        }
     }
 
     /// Sends the member table and the load reports of all nodes.
@@ -172,18 +204,19 @@ struct HiddenPeerHandler {
 
 impl HiddenPeerHandler {
     fn on_fleet_message(&self, channel: &Arc<Channel>, message: FleetMessage) {
-        let HiddenPeers { hub, local, cluster, leaf_permits, .. } = &*self.hidden_peers;
+        let HiddenPeers { local, cluster, leaf_permits, .. } = &*self.hidden_peers;
         match message {
-            FleetMessage::Attach { offer, clock, current } => {
+            FleetMessage::Attach { .. } => {
                 let is_first = !self.has_asked_to_attach.swap(true, Ordering::Relaxed);
-                if is_first && hub.attach(channel, &offer, clock, current) {
+                if is_first && self.hidden_peers.on_leaf_message(channel, message) {
                     *self.permit.lock() = None;
                 }
             }
-            FleetMessage::Offer(offer) => hub.update(channel, &offer),
-            FleetMessage::Heartbeat { clock } => hub.heartbeat(channel, clock),
+            FleetMessage::Offer(_) | FleetMessage::Heartbeat { .. } => {
+                self.hidden_peers.on_leaf_message(channel, message);
+            }
             FleetMessage::Detach => {
-                hub.detach(channel);
+                self.hidden_peers.detach(channel);
                 match Arc::clone(leaf_permits).try_acquire_owned() {
                     Ok(permit) => *self.permit.lock() = Some(permit),
                     Err(_) => self.on_goodbye(channel),
@@ -212,7 +245,7 @@ impl HiddenPeerHandler {
     /// A repeated goodbye has no effect.
     fn on_goodbye(&self, channel: &Arc<Channel>) {
         if !self.has_left.swap(true, Ordering::Relaxed) {
-            self.hidden_peers.hub.detach(channel);
+            self.hidden_peers.detach(channel);
             self.hidden_peers.connections.close_after_replies(channel.clone());
         }
     }
@@ -247,7 +280,7 @@ impl ControlMessageHandler for HiddenPeerHandler {
                 links.remove();
             }
         }
-        self.hidden_peers.hub.detach(channel);
+        self.hidden_peers.detach(channel);
         self.hidden_peers.supervisor.remove_channel(channel);
     }
 }

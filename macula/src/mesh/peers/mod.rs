@@ -2,7 +2,9 @@
 
 pub(crate) mod accept;
 pub(crate) mod dispatch;
+pub(crate) mod fleet_hook;
 pub(crate) mod hidden;
 pub(crate) mod hidden_peers;
 pub(crate) mod links;
+pub(crate) mod referral;
 pub(crate) mod upkeep;

@@ -138,7 +138,7 @@ impl ConnectionSupervisor {
                     ticks.tick().await;
                     self.check_channels(tick.is_multiple_of(TRIM_TICKS));
                     // On a device, a second of ticks would cost far more than the call.
-                    if self.local.is_via_hub && !server.activity.take() && !needs_ticks() {
+                    if self.local.is_via_hub() && !server.activity.take() && !needs_ticks() {
                         break;
                     }
                 }
@@ -191,11 +191,13 @@ impl ConnectionSupervisor {
             self.sockets.maintain_socket(&channel.link);
             let peer = channel.link.peer.id;
             let change = channel.check_health();
-            if self.local.is_via_hub || (channel.link.has_hidden_node && !self.local.is_hidden) {
+            if self.local.is_via_hub() || (channel.link.has_hidden_node && !self.local.is_hidden())
+            {
                 // The peer is not in this node's view, and is not redialled.
                 if matches!(change, PeerHealthChange::Exited) {
                     channel.link.close();
-                } else if self.local.is_via_hub && change == PeerHealthChange::BecameUnresponsive {
+                } else if self.local.is_via_hub() && change == PeerHealthChange::BecameUnresponsive
+                {
                     self.hub_in_use.notify_one();
                 }
                 continue;
@@ -236,7 +238,7 @@ impl ConnectionSupervisor {
             tokio::time::sleep(EXIT_GRACE_PERIOD).await;
             channel.link.close();
             let member = this.connections.peer_identity(&channel);
-            if this.local.is_hidden {
+            if this.local.is_hidden() {
                 this.members.mark_down(member)
             } else if member.addr.ip() == this.local.me().addr.ip() {
                 this.local.membership.send(MembershipInput::Left(member)).await;

@@ -10,6 +10,7 @@ use crate::directory::NodeRecord;
 use crate::identity::NodeId;
 use crate::incidents::IncidentKind;
 use crate::mesh::Mesh;
+use crate::rpc::HandlerError;
 use crate::trust::PolicyStatus;
 use crate::trust::access::audit;
 use crate::trust::access::{Denial, Permission, Principal};
@@ -90,6 +91,44 @@ impl Mesh {
         record.optional.policy != trust.access_fingerprint()
     }
 
+    /// Whether a connected node has only the rights of a leaf.
+    pub fn is_leaf_peer(&self, peer: &NodeId) -> bool {
+        (!self.is_via_hub() && self.is_attached(peer))
+            || self.hidden_peer_certificate(peer).is_some_and(|certificate| certificate.is_leaf())
+    }
+
+    /// A member's call can overtake its record, which has its tags and its certificate. The member
+    /// must then retry, whereas a denial would be final.
+    pub(crate) fn require_record(&self, node: &NodeId) -> Result<(), HandlerError> {
+        let core = &self.0.core;
+        let is_pending = core.cluster.record(node).is_none()
+            && core
+                .connections
+                .any_channel(node)
+                .is_some_and(|channel| !channel.link.has_hidden_node);
+        if is_pending { Err(HandlerError::Draining) } else { Ok(()) }
+    }
+
+    /// Like [`authorize`](Self::authorize), for a handler.
+    ///
+    /// # Errors
+    ///
+    /// The policy denies the permission, or cannot decide without a member's record.
+    pub fn require(
+        &self,
+        node: NodeId,
+        permission: Option<Permission<'_>>,
+    ) -> Result<(), HandlerError> {
+        let Some(permission) = permission.filter(|needed| !self.is_granted(node, *needed)) else {
+            return Ok(());
+        };
+        if self.denial(node, permission).is_some() {
+            self.require_record(&node)?;
+        }
+        let authorized = self.authorize(node, permission);
+        authorized.map_err(|denial| HandlerError::Denied(denial.to_reply()))
+    }
+
     fn check_rules(&self, node: NodeId, permission: Permission<'_>) -> Option<Denial> {
         let trust = self.0.core.local.trust.policy.load();
         let policy = trust.access.as_ref()?;
@@ -124,8 +163,8 @@ impl TrustEnforcer {
         let records = || view.nodes().iter().filter_map(|node| node.record.as_deref());
         let Some(policy) = &trust.access else {
             // The CLI says so itself, and a leaf with a token has no file.
-            let is_missing =
-                !self.local.is_hidden && records().any(|record| !record.optional.policy.is_empty());
+            let is_missing = !self.local.is_hidden()
+                && records().any(|record| !record.optional.policy.is_empty());
             let warning = "other members have a policy, but this node has none, so it permits all";
             return Vec::from_iter(
                 is_missing.then(|| (IncidentKind::PolicyMissing, warning.into())),

@@ -133,7 +133,7 @@ impl TrustEnforcer {
         in_files: &[Bytes],
     ) -> Result<TrustPolicy, CertificateError> {
         let record = Arc::clone(self.cluster.state().local_record().record());
-        let member = (!self.local.is_hidden).then(|| (&*record.name, &record.tags));
+        let member = (!self.local.is_hidden()).then(|| (&*record.name, &record.tags));
         let old = policy.certs.as_ref().ok_or(CertificateError::Missing)?;
         check_renewal(&old.certificate, &certs.certificate, member)?;
         // A node that is already revoked still follows the changes of its CAs.

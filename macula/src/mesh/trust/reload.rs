@@ -16,7 +16,9 @@ use crate::error::StartError;
 use crate::identity::cookie::default_config_dir;
 use crate::identity::{NodeId, Realm};
 use crate::incidents::IncidentKind;
-use crate::mesh::settings::{KeySource, MeshBuilder};
+use crate::mesh::base::local::NodeKind;
+use crate::mesh::settings::{KeySource, Settings};
+use crate::rpc::Service;
 use crate::text::Safe;
 use crate::trust::access::AccessPolicy;
 use crate::trust::folder::CertFolder;
@@ -52,8 +54,11 @@ pub(crate) struct WatchedFiles {
 
 impl LoadedTrust {
     /// Reads the files, and hides the node if it is a leaf.
-    pub(crate) fn read(builder: &mut MeshBuilder) -> Result<Self, StartError> {
-        let sources = resolve_sources(builder)?;
+    pub(crate) fn read(
+        settings: &mut Settings,
+        services: &mut Vec<Service>,
+    ) -> Result<Self, StartError> {
+        let sources = resolve_sources(settings)?;
         let hash = sources.files_hash();
         let mut cookies = sources.read_cookies()?;
         cookies.dedup_by(|a, b| a.has_same_cookie(b));
@@ -64,7 +69,7 @@ impl LoadedTrust {
         let mut revocations = RevocationSet::default();
         if let Some(CertFolder { certificate, verifier, .. }) = &certs {
             for bytes in sources.read_revocations()? {
-                if builder.hidden || certificate.is_leaf() {
+                if settings.is_hidden() || certificate.is_leaf() {
                     let entry = Entry::verify(&bytes, verifier);
                     log_ignored(entry.and_then(|entry| revocations.insert_private(entry)).err());
                 } else if verifier.authorities.len() > 1 || revocations.wants(&bytes) {
@@ -74,21 +79,21 @@ impl LoadedTrust {
                 }
             }
             let mut usable = revocations.check(certificate);
-            if builder.via_hub {
+            if settings.kind == NodeKind::Leaf {
                 // A leaf need not repeat the tags of its certificate.
-                builder.tags.extend(certificate.id.tags.iter().cloned());
-                let tags = builder.tags.iter().cloned().collect();
-                usable = usable.and_then(|()| certificate.check_holder(&builder.name, &tags));
+                settings.tags.extend(certificate.id.tags.iter().cloned());
+                let tags = settings.tags.iter().cloned().collect();
+                usable = usable.and_then(|()| certificate.check_holder(&settings.name, &tags));
             } else if certificate.is_leaf() {
-                builder.hidden = true;
-                builder.services.retain(|service| !service.handler.is_internal());
-                if !builder.services.is_empty() {
+                settings.kind = NodeKind::Hidden;
+                services.retain(|service| !service.handler.is_internal());
+                if !services.is_empty() {
                     let action = "serve; remove the services, or use the role `member`";
                     usable = Err(CertificateError::Role { role: Role::Leaf, action });
                 }
-            } else if !builder.hidden {
-                let tags = builder.tags.iter().cloned().collect();
-                usable = usable.and_then(|()| certificate.check_member(&builder.name, &tags));
+            } else if !settings.is_hidden() {
+                let tags = settings.tags.iter().cloned().collect();
+                usable = usable.and_then(|()| certificate.check_member(&settings.name, &tags));
             }
             usable.map_err(|error| sources.certificate_error(error))?;
         }
@@ -104,39 +109,39 @@ impl LoadedTrust {
     pub(crate) fn into_store(
         self,
         node: NodeId,
-        builder: &MeshBuilder,
+        settings: &Settings,
     ) -> Result<(TrustStore, WatchedFiles), TrustError> {
         let mut policy = TrustPolicy {
             cookies: self.cookies,
             access: self.access,
-            ..TrustPolicy::new(&builder.realm)
+            ..TrustPolicy::new(&settings.realm)
         };
         if let Some(certs) = self.certs {
             policy
                 .set_certs(certs, node)
                 .map_err(|error| self.files.sources.certificate_error(error))?;
         }
-        let mut store = TrustStore::new(policy, builder.memory.is_some());
-        store.method_access = builder.method_access;
+        let mut store = TrustStore::new(policy, settings.memory.is_some());
+        store.method_access = settings.method_access;
         *store.revocations.lock() = self.revocations;
         Ok((store, self.files))
     }
 }
 
-fn resolve_sources(builder: &mut MeshBuilder) -> Result<TrustSources, StartError> {
-    let is_real_network = builder.memory.is_none();
-    let mut settings = std::mem::take(&mut builder.trust);
-    let has_explicit_certs = settings.certs.is_some() || settings.token.is_some();
+fn resolve_sources(settings: &mut Settings) -> Result<TrustSources, StartError> {
+    let is_real_network = settings.memory.is_none();
+    let mut trust = std::mem::take(&mut settings.trust);
+    let has_explicit_certs = trust.certs.is_some() || trust.token.is_some();
     // A test on an in-memory network must not find the certificates of the developer's shell.
-    settings.ignores_certs_in_env |= !is_real_network;
+    trust.ignores_certs_in_env |= !is_real_network;
     let default_dir = || default_config_dir().filter(|_| is_real_network || !has_explicit_certs);
-    let config_dir = builder.config_dir.clone().or_else(default_dir);
-    let node = (&*builder.realm, builder.hidden);
+    let config_dir = settings.config_dir.clone().or_else(default_dir);
+    let node = (&*settings.realm, settings.is_hidden());
     let env = |name: &str| std::env::var_os(name);
-    let mut sources = TrustSources::resolve(settings, node, config_dir.as_deref(), env)?;
-    let stem = match &builder.identity {
+    let mut sources = TrustSources::resolve(trust, node, config_dir.as_deref(), env)?;
+    let stem = match &settings.identity {
         KeySource::File(key_file) => Some(key_file.clone()),
-        _ => config_dir.map(|dir| dir.join(&builder.realm)),
+        _ => config_dir.map(|dir| dir.join(&settings.realm)),
     };
     sources.revocations = stem.map(|stem| {
         let mut path = OsString::from(absolute(stem));
@@ -187,7 +192,7 @@ impl TrustEnforcer {
         let has_certs = self.local.trust.policy.load().certs.is_some();
         if has_certs {
             self.local.tasks.spawn(Arc::clone(self).store_revocations(Arc::clone(&files.sources)));
-            if !self.local.is_via_hub {
+            if !self.local.is_via_hub() {
                 self.local.tasks.spawn(Arc::clone(self).compare_revocations());
             }
         }
@@ -294,7 +299,7 @@ impl TrustEnforcer {
     }
 
     fn add_from_file(&self, bytes: &[u8]) -> Result<(), RevokeError> {
-        if !self.local.is_hidden {
+        if !self.local.is_hidden() {
             return self.local.trust.add_revocation(bytes);
         }
         let policy = self.local.trust.policy.load();
@@ -304,7 +309,7 @@ impl TrustEnforcer {
 
     fn verify_and_add(&self, bytes: &[u8], certs: &CertFolder) -> Result<(), RevokeError> {
         let entry = Entry::verify(bytes, &certs.verifier)?;
-        if self.local.is_hidden {
+        if self.local.is_hidden() {
             self.local.trust.revocations.lock().insert_private(entry)
         } else {
             self.local.trust.insert_revocation(entry, false)

@@ -102,7 +102,7 @@ impl Mesh {
     }
 
     /// Returns the [revocations](Self::revocations) as the content of the file `revoked.pem` in a
-    /// [certificate directory](crate::MeshBuilder::certs). It is signed and not secret.
+    /// [certificate directory](crate::TrustSettings::certs). It is signed and not secret.
     pub fn export_revocations(&self) -> String {
         let entries = self.0.core.local.trust.revocations.lock().encoded();
         revocation_file::encode(&entries)
@@ -144,7 +144,7 @@ impl TrustEnforcer {
     pub(super) fn request_revocations(&self) {
         let digest = Bytes::from(self.local.trust.revocations.lock().digest());
         for channel in self.connections.all_channels() {
-            if !channel.link.is_leaf && !self.local.is_via_hub {
+            if !channel.link.is_leaf && !self.local.is_via_hub() {
                 let digest = Message::Trust(TrustMessage::RevocationDigest(digest.clone()));
                 self.connections.send_counted(&channel.link, digest);
             }

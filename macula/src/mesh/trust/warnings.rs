@@ -37,7 +37,7 @@ impl TrustEnforcer {
     pub(super) fn report_expiry(&self, certs: &CertFolder, logged: &mut LoggedWarnings) {
         let certificate = &certs.certificate;
         // An admin renews by hand, and uses the certificate only for the CLI.
-        if self.local.is_hidden && certificate.id.role == Role::Admin {
+        if self.local.is_hidden() && certificate.id.role == Role::Admin {
             return;
         }
 

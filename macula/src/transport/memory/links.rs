@@ -30,7 +30,7 @@ pub(crate) struct MemoryLink {
 }
 
 impl MemoryNetwork {
-    /// Silently drops what the node at `from` sends on [TCP links](crate::MeshBuilder::tcp_links),
+    /// Silently drops what the node at `from` sends on [TCP links](crate::Settings::tcp_links),
     /// until [`heal`](Self::heal). A link that has lost data does not recover. Datagrams and the
     /// TCP connections to relays are unaffected.
     pub fn block_tcp_links(&self, from: SocketAddr) {

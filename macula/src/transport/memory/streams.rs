@@ -46,7 +46,7 @@ impl MemoryListener {
 impl MemoryNetwork {
     /// Blocks all datagrams to and from the socket at `addr` until [`heal`](Self::heal), as in a
     /// TCP-only network. Its node can still reach relays that have a [TCP
-    /// port](crate::MeshBuilder::relay_tcp).
+    /// port](crate::Settings::relay_tcp).
     pub fn block_udp(&self, addr: SocketAddr) {
         self.state.lock().udp_blocked.insert(addr);
     }

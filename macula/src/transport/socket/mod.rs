@@ -43,9 +43,9 @@ use crate::sync::Mutex;
 pub enum Transport {
     /// The QUIC connection.
     Quic,
-    /// A [TCP link](crate::MeshBuilder::tcp_links), encrypted with TLS 1.3.
+    /// A [TCP link](crate::Settings::tcp_links), encrypted with TLS 1.3.
     Tcp,
-    /// A [Unix link](crate::MeshBuilder::unix_links), which is not encrypted.
+    /// A [Unix link](crate::Settings::unix_links), which is not encrypted.
     Unix,
 }
 

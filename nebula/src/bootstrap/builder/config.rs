@@ -243,40 +243,41 @@ impl NodeSettings {
         let duration = |duration: Option<HumanDuration>| duration.map(|duration| duration.0);
         let paths = |list: StringList| Vec::from_iter(list.0.into_iter().map(PathBuf::from));
 
-        set(&mut self.tags, config.tags.map(|list| list.0));
-        set(&mut self.realm, config.realm);
+        set(&mut self.mesh.tags, config.tags.map(|list| list.0));
+        set(&mut self.mesh.realm, config.realm);
         set(&mut self.identity, config.identity);
-        set(&mut self.trust.certs, config.certs);
-        set(&mut self.trust.allow_cookie, config.allow_cookie);
-        set(&mut self.trust.require_policy, config.require_policy);
+        set(&mut self.mesh.trust.certs, config.certs);
+        set(&mut self.mesh.trust.allow_cookie, config.allow_cookie);
+        set(&mut self.mesh.trust.require_policy, config.require_policy);
 
-        set(&mut self.listen, config.listen);
-        set(&mut self.advertise, config.advertise);
+        set(&mut self.mesh.listen, config.listen);
+        set(&mut self.mesh.advertise, config.advertise);
         let reach = config.reach.map(|name| match name {
             ReachName::Auto => Reach::Auto,
             ReachName::Direct => Reach::Direct,
         });
-        set(&mut self.reach, reach);
-        set(&mut self.relay_tcp, config.relay_tcp);
+        set(&mut self.mesh.reach, reach);
+        set(&mut self.mesh.relay_tcp, config.relay_tcp);
         // `relay_tcp` implies `relay = true`, unless `relay` is given too. A node that already is a
         // relay keeps its relay settings.
         if let Some(is_relay) = config.relay.or(config.relay_tcp.map(|_| true)) {
-            self.relay = is_relay.then(|| self.relay.unwrap_or_default());
+            self.mesh.relay = is_relay.then(|| self.mesh.relay.unwrap_or_default());
         }
-        set(&mut self.tcp_fallback, config.tcp_fallback);
-        set(&mut self.tcp_links, config.tcp_links);
-        set(&mut self.unix_links, config.unix_links);
+        set(&mut self.mesh.tcp_fallback, config.tcp_fallback);
+        set(&mut self.mesh.tcp_links, config.tcp_links);
+        set(&mut self.mesh.unix_links, config.unix_links);
 
-        set(&mut self.seeds, config.seeds.map(|list| list.0));
-        set(&mut self.seed_files, config.seed_files.map(paths));
-        set(&mut self.local_discovery, config.local_discovery);
+        set(&mut self.mesh.seeds, config.seeds.map(|list| list.0));
+        set(&mut self.mesh.seed_files, config.seed_files.map(paths));
+        set(&mut self.mesh.local_discovery, config.local_discovery);
         #[cfg(feature = "lan")]
-        set(&mut self.lan, config.lan);
-        set(&mut self.runtime_dir, config.runtime_dir);
+        set(&mut self.mesh.lan, config.lan);
+        set(&mut self.mesh.runtime_dir, config.runtime_dir);
 
         set(&mut self.default_timeout, duration(config.default_timeout));
-        set(&mut self.join_timeout, duration(config.join_timeout));
-        self.bootstrap_timeout = duration(config.bootstrap_timeout).or(self.bootstrap_timeout);
+        set(&mut self.mesh.join_timeout, duration(config.join_timeout));
+        self.mesh.bootstrap_timeout =
+            duration(config.bootstrap_timeout).or(self.mesh.bootstrap_timeout);
         set(&mut self.grace, duration(config.grace));
         set(&mut self.overload_protection, config.overload_protection);
 
@@ -301,7 +302,7 @@ impl NodeSettings {
         }
 
         let overrides = config.limits;
-        let limits = self.limits.get_or_insert_default();
+        let limits = &mut self.mesh.limits;
         set(&mut limits.max_body, overrides.max_body);
         set(&mut limits.admission_timeout, duration(overrides.admission_timeout));
         set(&mut limits.max_admissions, overrides.max_admissions);
@@ -347,10 +348,10 @@ mod tests {
             with_overrides(file, &[("NODE__REALM", "env"), ("NODE__LIMITS__MAX_MEMBERS", "7")])
                 .unwrap();
         assert_eq!(
-            (settings.realm.as_deref(), &settings.tags[..]),
+            (Some(settings.mesh.realm.as_str()), &settings.mesh.tags[..]),
             (Some("env"), &["code".into()][..])
         );
-        assert_eq!(settings.seeds, ["a:1", "b:2"]);
+        assert_eq!(settings.mesh.seeds, ["a:1", "b:2"]);
         for list in ["c:3, d:4", "['c:3', 'd:4']", "c:3 d:4"] {
             assert_eq!(
                 with_overrides(file, &[("NODE__SEEDS", list)]).unwrap().seeds,
@@ -358,7 +359,7 @@ mod tests {
             );
         }
         assert_eq!(settings.grace, Duration::from_secs(120));
-        let limits = settings.limits.unwrap();
+        let limits = settings.mesh.limits;
         let dial_timeout = macula::Limits::default().dial_timeout;
         assert_eq!(
             (limits.max_body, limits.max_members, limits.dial_timeout),

@@ -8,10 +8,11 @@ use std::time::Duration;
 use macula::directory::{MAX_NODE_NAME_BYTES, MAX_TAG_BYTES, MAX_TAGS};
 use macula::identity::SecretKey;
 use macula::text::Safe;
-use macula::{Io, Limits, MemoryNetwork, Mesh, MeshBuilder, Reach, RelayLimits, StartError};
+use macula::{KeySource, MemoryNetwork, NodeKind};
 
 use super::NodeBuilder;
-use super::trust::TrustSettings;
+use super::method_access::method_access;
+use super::trust::Secret;
 use crate::bootstrap::roles::{NodeStartDecision, Roles, decide_start};
 use crate::call::intercept::InterceptorChain;
 use crate::cluster::Topology;
@@ -23,43 +24,23 @@ use crate::contract::info::policy::Policy;
 
 /// The default grace period of a shutdown.
 const DEFAULT_GRACE_PERIOD: Duration = Duration::from_secs(10);
-/// How long startup waits for another node by default.
-const DEFAULT_JOIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// All settings of a node except its services.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct NodeSettings {
     pub(crate) config_file: Option<PathBuf>,
     pub(crate) config_env: Option<String>,
-    pub(crate) name: String,
-    pub(crate) tags: Vec<String>,
-    pub(crate) realm: Option<String>,
-    pub(crate) trust: TrustSettings,
+    /// [`for_mesh`](Self::for_mesh) completes these from the fields below.
+    pub(crate) mesh: macula::Settings,
+    pub(crate) cookie: Option<Secret>,
+    pub(crate) accepted_cookie: Option<Secret>,
     pub(crate) identity: Option<PathBuf>,
     pub(crate) identity_variable: Option<String>,
     /// A secret key that replaces the key file, and the node's start count.
     pub(crate) key: Option<(SecretKey, u64)>,
-    pub(crate) listen: Option<SocketAddr>,
-    pub(crate) advertise: Option<SocketAddr>,
-    pub(crate) reach: Option<Reach>,
-    pub(crate) relay: Option<RelayLimits>,
-    pub(crate) relay_tcp: Option<SocketAddr>,
-    pub(crate) tcp_fallback: bool,
-    pub(crate) tcp_links: bool,
-    pub(crate) unix_links: bool,
     pub(crate) hidden: bool,
     pub(crate) via_hub: bool,
-    pub(crate) partial_mesh: bool,
-    pub(crate) seeds: Vec<String>,
-    pub(crate) seed_files: Vec<PathBuf>,
-    pub(crate) seeds_from_env: bool,
-    pub(crate) local_discovery: bool,
-    #[cfg(feature = "lan")]
-    pub(crate) lan: bool,
-    pub(crate) runtime_dir: Option<PathBuf>,
     pub(crate) memory: Option<(MemoryNetwork, SocketAddr)>,
-    pub(crate) limits: Option<Limits>,
-    pub(crate) io: Io,
     pub(crate) topology: Option<Topology>,
     /// The file of `topology`, if the configuration names one.
     pub(crate) topology_file: Option<PathBuf>,
@@ -73,8 +54,6 @@ pub(crate) struct NodeSettings {
     pub(crate) policy: Option<Policy>,
     pub(crate) random_seed: Option<u64>,
     pub(crate) max_extensions: Option<u32>,
-    pub(crate) join_timeout: Duration,
-    pub(crate) bootstrap_timeout: Option<Duration>,
     pub(crate) grace: Duration,
     pub(crate) roles: Option<Roles>,
     pub(crate) generic_on_mismatch: bool,
@@ -90,14 +69,7 @@ impl NodeSettings {
     /// The defaults.
     pub(super) fn new(name: String) -> Self {
         Self {
-            name,
-            tcp_fallback: false,
-            tcp_links: true,
-            unix_links: true,
-            seeds_from_env: true,
-            local_discovery: true,
-            join_timeout: DEFAULT_JOIN_TIMEOUT,
-            bootstrap_timeout: None,
+            mesh: macula::Settings::new(name),
             grace: DEFAULT_GRACE_PERIOD,
             overload_protection: true,
             inherited_headers: Vec::new(),
@@ -107,71 +79,40 @@ impl NodeSettings {
         }
     }
 
-    /// The builder of the mesh with these settings.
-    pub(super) fn mesh(&self) -> Result<MeshBuilder> {
-        let mut mesh = Mesh::builder(&self.name).join_timeout(self.join_timeout).io(self.io);
-        if let Some(timeout) = self.bootstrap_timeout {
-            mesh = mesh.bootstrap_timeout(timeout);
+    /// Returns the settings with which the mesh starts.
+    pub(super) fn for_mesh(&self) -> Result<macula::Settings> {
+        let mut mesh = self.mesh.clone();
+        mesh.method_access = method_access;
+        mesh.trust.cookie = self.cookie.as_ref().map(Secret::to_cookie).transpose()?;
+        mesh.trust.accepted_cookie =
+            self.accepted_cookie.as_ref().map(Secret::to_cookie).transpose()?;
+        mesh.topology = self.topology.as_ref().map(|topology| topology.hash().to_bytes());
+
+        // These settings have a fixed precedence, whatever the order of the builder's calls.
+        if self.via_hub {
+            mesh.kind = NodeKind::Leaf;
+        } else if self.hidden {
+            mesh.kind = NodeKind::Hidden;
         }
-        mesh = self.tags.iter().fold(mesh, MeshBuilder::tag);
-        mesh = self.seeds.iter().fold(mesh, MeshBuilder::seed);
-        mesh = self.seed_files.iter().fold(mesh, MeshBuilder::seed_file);
-        mesh = mesh.seeds_from_env(self.seeds_from_env);
-        if let Some(realm) = &self.realm {
-            mesh = mesh.realm(realm);
-        }
-        mesh = self.trust.apply(mesh).map_err(|error| Error::new(StartError::from(error)))?;
-        if let Some(path) = &self.identity {
-            mesh = mesh.identity_file(path);
-        }
-        if let Some(variable) = &self.identity_variable {
-            mesh = mesh.identity_from_env(variable);
-        }
-        if let Some((key, incarnation)) = &self.key {
-            mesh = mesh.identity_in_life(key.clone(), *incarnation);
-        }
-        if let Some(listen) = self.listen {
-            mesh = mesh.listen(listen);
-        }
-        if let Some(advertise) = self.advertise {
-            mesh = mesh.advertise(advertise);
-        }
-        #[cfg(feature = "lan")]
-        {
-            mesh = mesh.lan(self.lan);
-        }
-        if let Some(reach) = self.reach {
-            mesh = mesh.reach(reach);
-        }
-        if let Some(limits) = self.relay {
-            mesh = mesh.relay(limits);
-            if let Some(addr) = self.relay_tcp {
-                mesh = mesh.relay_tcp(addr);
-            }
-        }
-        mesh = mesh.hidden(self.hidden).via_hub(self.via_hub).partial_mesh(self.partial_mesh);
-        mesh = mesh.tcp_fallback(self.tcp_fallback);
-        mesh = mesh.tcp_links(self.tcp_links).unix_links(self.unix_links);
-        if let Some(dir) = &self.runtime_dir {
-            mesh = mesh.runtime_dir(dir);
+        if let Some((key, generation)) = self.key.clone() {
+            mesh.identity = KeySource::Key { key: key.into(), generation: Some(generation) };
+        } else if let Some(variable) = &self.identity_variable {
+            mesh.identity = KeySource::Variable(variable.clone());
+        } else if let Some(path) = &self.identity {
+            mesh.identity = KeySource::File(path.clone());
         }
         if let Some((network, addr)) = &self.memory {
-            mesh = mesh.memory(network.clone(), *addr);
+            mesh.memory = Some(network.clone());
+            mesh.listen = Some(*addr);
         }
-        if let Some(topology) = &self.topology {
-            mesh = mesh.topology(topology.hash().to_bytes());
-        }
-        if let Some(limits) = &self.limits {
-            mesh = mesh.limits(limits.clone());
-        }
-        Ok(mesh.local_discovery(self.local_discovery && self.memory.is_none()))
+        Ok(mesh)
     }
 }
 
 /// Returns an error if a node cannot be started with these settings.
 pub(super) fn check(settings: &NodeSettings) -> Result<()> {
-    let name = ("node name", &settings.name, MAX_NODE_NAME_BYTES);
-    let tags = settings.tags.iter().map(|tag| ("tag", tag, MAX_TAG_BYTES));
+    let name = ("node name", &settings.mesh.name, MAX_NODE_NAME_BYTES);
+    let tags = settings.mesh.tags.iter().map(|tag| ("tag", tag, MAX_TAG_BYTES));
     for (kind, text, max_bytes) in std::iter::once(name).chain(tags) {
         if text.is_empty() || text.len() > max_bytes {
             return Err(Error::msg(format!(
@@ -181,15 +122,18 @@ pub(super) fn check(settings: &NodeSettings) -> Result<()> {
             )));
         }
     }
-    if let Some(reason) = name_fault(&settings.name) {
-        return Err(Error::msg(format!("invalid node name `{}`: {reason}", Safe(&settings.name))));
+    if let Some(reason) = name_fault(&settings.mesh.name) {
+        return Err(Error::msg(format!(
+            "invalid node name `{}`: {reason}",
+            Safe(&settings.mesh.name)
+        )));
     }
-    for tag in &settings.tags {
+    for tag in &settings.mesh.tags {
         if let Some(reason) = tag_fault(tag) {
             return Err(Error::msg(format!("invalid tag `{}`: {reason}", Safe(tag))));
         }
     }
-    let tags = settings.tags.iter().collect::<BTreeSet<_>>().len();
+    let tags = settings.mesh.tags.iter().collect::<BTreeSet<_>>().len();
     if tags > MAX_TAGS {
         return Err(Error::msg(format!("a node must have at most {MAX_TAGS} tags, got {tags}")));
     }
@@ -213,17 +157,19 @@ pub(super) fn check_leftovers(settings: &NodeSettings) -> Result<()> {
         Err(Error::msg(format!("invalid `{key}`{origin}: {reason}")))
     };
 
-    for (key, path) in [("identity", &settings.identity), ("runtime_dir", &settings.runtime_dir)] {
+    for (key, path) in
+        [("identity", &settings.identity), ("runtime_dir", &settings.mesh.runtime_dir)]
+    {
         if let Some(path) = path.as_ref().filter(|path| has_line_break(path)) {
             return invalid(key, &format!("the path {path:?} contains a line break; remove it"));
         }
     }
-    for (key, list) in [("tags", &settings.tags), ("seeds", &settings.seeds)] {
+    for (key, list) in [("tags", &settings.mesh.tags), ("seeds", &settings.mesh.seeds)] {
         if list.iter().any(|entry| entry == "#") {
             return invalid(key, "a comment cannot be part of the value; remove it");
         }
     }
-    if settings.tags.iter().any(|tag| tag.starts_with('[') && !tag.ends_with(']')) {
+    if settings.mesh.tags.iter().any(|tag| tag.starts_with('[') && !tag.ends_with(']')) {
         return invalid("tags", "invalid list; write `a,b` or `[a, b]`");
     }
     Ok(())
@@ -279,8 +225,8 @@ impl NodeBuilder {
 
 /// Whether the node must run as a client only.
 pub(super) fn must_be_client_only(settings: &NodeSettings) -> Result<bool> {
-    let NodeSettings { name, tags, roles, generic_on_mismatch, .. } = settings;
-    match decide_start(*roles, name, tags, *generic_on_mismatch) {
+    let NodeSettings { mesh, roles, generic_on_mismatch, .. } = settings;
+    match decide_start(*roles, &mesh.name, &mesh.tags, *generic_on_mismatch) {
         NodeStartDecision::Serve => Ok(false),
         NodeStartDecision::ClientOnly { reason } => {
             tracing::warn!(

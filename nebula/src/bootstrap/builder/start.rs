@@ -117,15 +117,18 @@ impl NodeBuilder {
 
             // A replica has the tag of its group.
             let group = settings.replica_group.clone();
-            settings.tags.extend(group.clone().filter(|tag| !settings.tags.contains(tag)));
+            settings
+                .mesh
+                .tags
+                .extend(group.clone().filter(|tag| !settings.mesh.tags.contains(tag)));
 
             check(&settings)?;
             settings.inherited_headers.iter().try_for_each(|key| check_inherited_header(key))?;
             check_leftovers(&settings)?;
 
-            let mut services = services_by_name(services, &settings.name)?;
+            let mut services = services_by_name(services, &settings.mesh.name)?;
             let is_client_only = must_be_client_only(&settings)?;
-            let node_tags: BTreeSet<String> = settings.tags.iter().cloned().collect();
+            let node_tags: BTreeSet<String> = settings.mesh.tags.iter().cloned().collect();
             let managed_infos = managed.iter().map(Service::info).collect::<Result<Vec<_>, _>>()?;
             let infos = || {
                 let unmanaged = services.values().map(|served| served.info());
@@ -143,9 +146,10 @@ impl NodeBuilder {
             // Logged only once the mesh has started.
             let mut warning = None;
             if let Some(topology) = &settings.topology {
-                topology_cell::check(&settings.name, &node_tags, infos(), topology)?;
+                topology_cell::check(&settings.mesh.name, &node_tags, infos(), topology)?;
                 let serves_global = !is_client_only && infos().any(ServiceInfo::is_global);
-                warning = UncountedVotesWarning::for_node(&settings.name, serves_global, topology);
+                warning =
+                    UncountedVotesWarning::for_node(&settings.mesh.name, serves_global, topology);
             }
 
             if is_client_only {
@@ -155,7 +159,8 @@ impl NodeBuilder {
 
             // Phase 2: configure and start the mesh.
             let callers = CallerDirectory::default();
-            let mut mesh = settings.mesh()?;
+            let mesh = settings.for_mesh()?;
+            let mut exported = Vec::new();
             let replicas = ReplicaCount::new(settings.replicas, group.as_deref());
             let declared_files = DeclaredFiles::new(
                 settings.replicas_file.map(|path| (path, settings.replicas)),
@@ -176,7 +181,7 @@ impl NodeBuilder {
                     served.disable_overload_protection();
                 }
                 if served.info().is_global() {
-                    mesh = mesh.service(export(
+                    exported.push(export(
                         &slot,
                         served,
                         &callers,
@@ -200,12 +205,12 @@ impl NodeBuilder {
                     advertised: false,
                     ..ExportOptions::from_contract(served.info())
                 };
-                mesh = mesh.service(export(&slot, &served, &callers, options));
+                exported.push(export(&slot, &served, &callers, options));
             }
 
             let topology = TopologyCell::new(settings.topology);
             if topology.load().is_some() && !settings.hidden {
-                mesh = mesh.service(topology.service());
+                exported.push(topology.service());
             }
 
             // Features add their own services and proxies before the mesh starts.
@@ -218,12 +223,12 @@ impl NodeBuilder {
             };
             let features = install(&mut setup)?;
             let proxies = Proxies::from(setup.proxies);
-            let mesh = setup.services.into_iter().fold(mesh, |mesh, service| mesh.service(service));
+            exported.extend(setup.services);
 
-            let mesh = mesh.start().await.map_err(Error::new)?;
+            let mesh = macula::Mesh::start(mesh, exported).await.map_err(Error::new)?;
             services.values().for_each(|served| served.set_max_body(mesh.max_body()));
             if let Some(warning) = warning {
-                warning.log(&settings.name);
+                warning.log(&settings.mesh.name);
             }
 
             // Phase 3: follow the cluster, and record this node's history and metrics.
@@ -262,8 +267,8 @@ impl NodeBuilder {
             let refresh_task = tokio::spawn(refresh_loop.boxed());
 
             // Phase 4: assemble the two halves of the node. One makes calls, the other serves them.
-            let tags = settings.tags.iter().map(|tag| tag.as_str().into()).collect();
-            let name: Box<str> = settings.name.into();
+            let tags = settings.mesh.tags.iter().map(|tag| tag.as_str().into()).collect();
+            let name: Box<str> = settings.mesh.name.into();
             let caller = Arc::new(Caller { id: mesh.id(), name: name.clone(), tags });
             let defaults = NodeCallDefaults {
                 timeout: settings.default_timeout,

@@ -21,7 +21,7 @@ impl NodeBuilder {
 
     /// Whether the builder has any seeds.
     pub(crate) fn has_seeds(&self) -> bool {
-        !self.settings.seeds.is_empty() || !self.settings.seed_files.is_empty()
+        !self.settings.mesh.seeds.is_empty() || !self.settings.mesh.seed_files.is_empty()
     }
 
     /// Uses this key instead of a key file. `incarnation` is the node's start count.

@@ -3,46 +3,23 @@
 use std::fmt;
 use std::path::PathBuf;
 
-use macula::MeshBuilder;
-use macula::identity::{Cookie, CookieError};
+use macula::StartError;
+use macula::identity::Cookie;
 use macula::trust::Token;
 
 use super::NodeBuilder;
-use super::method_access::method_access;
 use crate::contract::error::{Error, Result};
 use crate::node::Node;
 
-#[derive(Clone, Debug, Default)]
-pub(crate) struct TrustSettings {
-    cookie: Option<Secret>,
-    accepted_cookie: Option<Secret>,
-    pub(super) certs: Option<PathBuf>,
-    pub(super) allow_cookie: Option<bool>,
-    pub(super) require_policy: Option<bool>,
-    token: Option<Token>,
-    ignores_certs_in_env: bool,
-}
-
-impl TrustSettings {
-    pub(super) fn apply(&self, mut mesh: MeshBuilder) -> Result<MeshBuilder, CookieError> {
-        if let Some(Secret(cookie)) = &self.cookie {
-            mesh = mesh.cookie(Cookie::new(cookie.as_bytes())?);
-        }
-        if let Some(Secret(cookie)) = &self.accepted_cookie {
-            mesh = mesh.accept_cookie(Cookie::new(cookie.as_bytes())?);
-        }
-        mesh = self.certs.iter().fold(mesh, MeshBuilder::certs);
-        mesh = self.token.iter().cloned().fold(mesh, MeshBuilder::token);
-        mesh = self.allow_cookie.into_iter().fold(mesh, MeshBuilder::allow_cookie);
-        mesh = mesh.method_access(method_access);
-        mesh = self.require_policy.into_iter().fold(mesh, MeshBuilder::require_policy);
-        Ok(mesh.certs_from_env(!self.ignores_certs_in_env))
-    }
-}
-
 /// A string that `Debug` does not print.
 #[derive(Clone)]
-struct Secret(String);
+pub(crate) struct Secret(String);
+
+impl Secret {
+    pub(super) fn to_cookie(&self) -> Result<Cookie> {
+        Cookie::new(self.0.as_bytes()).map_err(|error| Error::new(StartError::from(error)))
+    }
+}
 
 impl fmt::Debug for Secret {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -68,9 +45,9 @@ impl Node {
         let token: Token = token.parse().map_err(Error::new)?;
         let id = &token.certificate().id;
         let mut builder = Self::builder(&id.name).realm(&id.realm).via_hub(true);
-        builder.settings.tags.extend(id.tags.iter().cloned());
-        builder.settings.seeds.extend_from_slice(token.seeds());
-        builder.settings.trust.token = Some(token);
+        builder.settings.mesh.tags.extend(id.tags.iter().cloned());
+        builder.settings.mesh.seeds.extend_from_slice(token.seeds());
+        builder.settings.mesh.trust.token = Some(token);
         Ok(builder)
     }
 }
@@ -80,7 +57,7 @@ impl NodeBuilder {
     ///
     /// A secret has at most 4096 bytes, and one shorter than 16 bytes triggers a warning.
     pub fn cookie(mut self, cookie: impl Into<String>) -> Self {
-        self.settings.trust.cookie = Some(Secret(cookie.into()));
+        self.settings.cookie = Some(Secret(cookie.into()));
         self
     }
 
@@ -95,7 +72,7 @@ impl NodeBuilder {
     /// let first_phase = nebula::Node::builder("db-1").cookie(old).accept_cookie(new);
     /// ```
     pub fn accept_cookie(mut self, cookie: impl Into<String>) -> Self {
-        self.settings.trust.accepted_cookie = Some(Secret(cookie.into()));
+        self.settings.accepted_cookie = Some(Secret(cookie.into()));
         self
     }
 
@@ -111,7 +88,7 @@ impl NodeBuilder {
     /// let node = nebula::Node::builder("db-1").realm("shop").tag("db").certs("/etc/shop/certs");
     /// ```
     pub fn certs(mut self, dir: impl Into<PathBuf>) -> Self {
-        self.settings.trust.certs = Some(dir.into());
+        self.settings.mesh.trust.certs = Some(dir.into());
         self
     }
 
@@ -121,7 +98,7 @@ impl NodeBuilder {
     /// Defaults to `MACULA_ALLOW_COOKIE`. If neither is set, a node that finds both certificates
     /// and a secret fails to start.
     pub fn allow_cookie(mut self, on: bool) -> Self {
-        self.settings.trust.allow_cookie = Some(on);
+        self.settings.mesh.trust.allow_cookie = Some(on);
         self
     }
 
@@ -141,7 +118,7 @@ impl NodeBuilder {
     /// let node = nebula::Node::builder("db-1").certs("/etc/shop/certs").require_policy(true);
     /// ```
     pub fn require_policy(mut self, on: bool) -> Self {
-        self.settings.trust.require_policy = Some(on);
+        self.settings.mesh.trust.require_policy = Some(on);
         self
     }
 
@@ -149,7 +126,7 @@ impl NodeBuilder {
     /// an in-memory network. Turn this off for a second node in the process that belongs to another
     /// realm. If such a node has [certificates](Self::certs), it also ignores `MACULA_COOKIE`.
     pub fn certs_from_env(mut self, on: bool) -> Self {
-        self.settings.trust.ignores_certs_in_env = !on;
+        self.settings.mesh.trust.ignores_certs_in_env = !on;
         self
     }
 }

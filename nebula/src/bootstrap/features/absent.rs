@@ -2,6 +2,7 @@
 //!
 //! The compiler names the feature of a missing module or type by itself, but not that of a method.
 
+use macula::HUB;
 use macula::Mesh;
 use macula::directory::View;
 

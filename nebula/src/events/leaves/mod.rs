@@ -35,8 +35,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt as _;
+use macula::HUB;
 use macula::Mesh;
-use macula::fleet::{HUB, hub_request};
+use macula::fleet::hub_request;
 use macula::identity::NodeId;
 use macula::rpc::admission::Gate;
 use macula::rpc::{

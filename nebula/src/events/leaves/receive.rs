@@ -8,7 +8,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use macula::fleet::HUB;
+use macula::HUB;
 use macula::identity::NodeId;
 use nebula_codec::Format;
 

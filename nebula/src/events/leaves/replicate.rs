@@ -17,8 +17,8 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use macula::HUB;
 use macula::IncidentKind;
-use macula::fleet::HUB;
 use macula::identity::NodeId;
 use macula::rpc::{HandlerError, RpcError};
 use macula::trust::access::Permission;

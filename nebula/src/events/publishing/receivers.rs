@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use macula::HUB;
 use macula::directory::View;
-use macula::fleet::HUB;
 use tokio::time::Instant;
 
 use super::logic::subscribing_nodes::{

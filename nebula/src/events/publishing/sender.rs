@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use macula::fleet::HUB;
+use macula::HUB;
 use macula::identity::NodeId;
 use macula::rpc::RpcError;
 use tokio::sync::Notify;

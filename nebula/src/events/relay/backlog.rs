@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::future::join_all;
-use macula::fleet::HUB;
+use macula::HUB;
 use macula::identity::NodeId;
 use macula::rpc::{Executed, HandlerError};
 use macula::trust::access::Permission;

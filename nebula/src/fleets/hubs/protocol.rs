@@ -6,8 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use macula::HUB;
 use macula::directory::NodeRecord;
-use macula::fleet::HUB;
 use macula::identity::NodeId;
 use macula_selector::{Selector, matches_only_named, named_nodes};
 use nebula_util::fnv::method_id;

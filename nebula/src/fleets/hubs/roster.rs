@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use macula::Mesh;
 use macula::directory::{NodeRecord, View};
-use macula::fleet::{HUB, is_hub};
 use macula::identity::NodeId;
 use macula::sync::Mutex;
+use macula::{HUB, is_hub};
 use tokio::time::Instant;
 
 use super::protocol::{Gap, Listing};

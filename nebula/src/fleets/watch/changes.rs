@@ -4,8 +4,8 @@
 
 use std::collections::BTreeSet;
 
+use macula::HUB;
 use macula::Mesh;
-use macula::fleet::HUB;
 use macula::identity::NodeId;
 use macula_selector::Selector;
 use nebula_util::fnv::method_id;

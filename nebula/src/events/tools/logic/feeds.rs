@@ -10,8 +10,8 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use macula::directory::{FEED_EVENT_METADATA, NodeStatus, View};
-use macula::fleet::{HUB, is_hub};
 use macula::identity::NodeId;
+use macula::{HUB, is_hub};
 use nebula_codec::Format;
 use nebula_util::fnv::fnv1a;
 
