@@ -20,10 +20,16 @@
 #![cfg_attr(not(feature = "fleets"), allow(dead_code))]
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
+#[cfg(test)]
+extern crate self as macula;
+
 #[cfg(feature = "fuzzing")]
 #[doc(hidden)]
 #[path = "fuzz.rs"]
 pub mod __fuzz;
+#[cfg(test)]
+#[path = "../tests/support/builder.rs"]
+mod builder;
 #[cfg(feature = "dht")]
 pub mod dht;
 pub mod directory;

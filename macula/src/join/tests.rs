@@ -11,9 +11,10 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
 use super::table::FakeResolver;
+use crate::builder::MeshBuilder;
 use crate::identity::{Cookie, NodeId};
 use crate::membership::{Member, MembershipInput, MembershipMachine, MembershipOutput};
-use crate::{Limits, MemoryNetwork, Mesh, MeshBuilder};
+use crate::{Limits, MemoryNetwork, Mesh};
 
 const SECOND: Duration = Duration::from_secs(1);
 const HOUR: Duration = Duration::from_secs(3600);
@@ -37,8 +38,8 @@ impl Site {
     fn at(&self, addr: SocketAddr) -> MeshBuilder {
         let cookie = Cookie::new(&b"of a test"[..]).unwrap();
         let name = format!("n{addr}");
-        let mut builder = Mesh::builder(name).realm("test").cookie(cookie);
-        builder.resolver = self.names.clone();
+        let mut builder = MeshBuilder::new(name).realm("test").cookie(cookie);
+        builder.settings.resolver = self.names.clone();
         builder.memory(self.network.clone(), addr)
     }
 
@@ -507,7 +508,7 @@ async fn seeds_and_nodes_may_have_addresses_of_ipv6() {
 async fn default_listen_address_has_the_ip_family_of_a_loopback_seed() {
     let cookie = Cookie::generate();
     let node = |name: &str| {
-        let node = Mesh::builder(name).realm("test").cookie(cookie.clone());
+        let node = MeshBuilder::new(name).realm("test").cookie(cookie.clone());
         node.local_discovery(false).seeds_from_env(false)
     };
     let here = SocketAddr::from(([0, 0, 0, 0, 0, 0, 0, 1], 0));

@@ -28,7 +28,7 @@ use bytes::Bytes;
 use tokio::time::timeout_at;
 
 use self::access::PolicyWarnings;
-pub(crate) use self::reload::{LoadedTrust, WatchedFiles};
+pub(crate) use self::reload::LoadedTrust;
 use self::warnings::LoggedWarnings;
 use super::Mesh;
 use super::base::Core;

@@ -6,13 +6,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use crate::builder::MeshBuilder;
 use bytes::Bytes;
 use macula::identity::Cookie;
 use macula::rpc::admission::Gate;
 use macula::rpc::{
     Answer, DeadlineBudget, Handler, HandlerError, Headers, Incoming, Method, Request, Service,
 };
-use macula::{Limits, MemoryNetwork, Mesh, MeshBuilder};
+use macula::{Limits, MemoryNetwork, Mesh};
 use tokio::time::{Instant, sleep, timeout};
 
 pub(crate) const REALM: &str = "hostile";
@@ -165,7 +166,7 @@ impl Victim {
 
 pub(crate) fn member(network: &MemoryNetwork, name: &str, host: u8) -> MeshBuilder {
     let cookie = Cookie::new(COOKIE).unwrap();
-    Mesh::builder(name).realm(REALM).cookie(cookie).memory(network.clone(), address(host))
+    MeshBuilder::new(name).realm(REALM).cookie(cookie).memory(network.clone(), address(host))
 }
 
 pub(crate) fn address(host: u8) -> SocketAddr {

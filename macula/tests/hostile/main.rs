@@ -2,6 +2,8 @@
 //! Such a peer must not be able to start a handler that it is not entitled to, and an honest client
 //! must be served afterwards. Everything runs on an in-memory network with a paused clock.
 
+#[path = "../support/builder.rs"]
+mod builder;
 mod connection_close;
 mod dialled_peers;
 mod false_claims;

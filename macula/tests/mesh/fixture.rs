@@ -3,10 +3,11 @@
 use std::path::Path;
 use std::time::Duration;
 
+use crate::builder::MeshBuilder;
 use bytes::Bytes;
+use macula::Mesh;
 use macula::identity::Cookie;
 use macula::rpc::{DeadlineBudget, Headers, Request};
-use macula::{Mesh, MeshBuilder};
 use tempfile::TempDir;
 use tokio::time::{Instant, timeout};
 
@@ -36,7 +37,7 @@ impl Site {
 
     /// Returns a builder for a node of this local cluster.
     pub(crate) fn builder(&self, name: &str) -> MeshBuilder {
-        Mesh::builder(name)
+        MeshBuilder::new(name)
             .realm("test")
             .cookie(self.cookie())
             .runtime_dir(self.dir())

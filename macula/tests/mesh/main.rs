@@ -1,6 +1,8 @@
 //! Nodes of the mesh, with services that handle raw bytes. The tests in this file run on loopback.
 
 mod addresses;
+#[path = "../support/builder.rs"]
+mod builder;
 mod crashes;
 mod directory;
 mod fixture;
@@ -18,6 +20,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::builder::MeshBuilder;
 use bytes::Bytes;
 use macula::identity::Cookie;
 use macula::rpc::admission::Gate;
@@ -25,7 +28,7 @@ use macula::rpc::{
     Answer, DeadlineBudget, Executed, Handler, HandlerError, Incoming, Method, Response, RpcError,
     Service,
 };
-use macula::{Limits, MemberEvent, MemoryNetwork, Mesh, MeshBuilder};
+use macula::{Limits, MemberEvent, MemoryNetwork, Mesh};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
 
@@ -328,7 +331,7 @@ async fn non_members_are_rejected_and_only_the_rejecting_node_knows_the_reason()
         ("other", site.cookie(), "peer belongs to another realm"),
         ("test", Cookie::generate(), "peer has a different cluster secret"),
     ] {
-        let stranger = Mesh::builder("stranger").realm(realm).cookie(cookie);
+        let stranger = MeshBuilder::new("stranger").realm(realm).cookie(cookie);
         let stranger = stranger.local_discovery(false).seed(addr.clone());
         let stranger = stranger.join_timeout(Duration::ZERO).start().await.unwrap();
         let mut joining = stranger.joining();

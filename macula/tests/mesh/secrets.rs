@@ -5,8 +5,9 @@ use std::io::Write;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use crate::builder::MeshBuilder;
+use macula::MemoryNetwork;
 use macula::identity::{Cookie, SecretKey};
-use macula::{MemoryNetwork, Mesh};
 use tracing_subscriber::filter::LevelFilter;
 use tracing_subscriber::fmt::MakeWriter;
 
@@ -64,7 +65,7 @@ async fn cookies_and_keys_do_not_appear_in_logs_and_their_files_are_private() {
     let node = |name: &str, host, cookie: &[u8]| {
         let cookie = Cookie::new(cookie).unwrap();
         let file = directory.path().join(format!("{name}.key"));
-        let node = Mesh::builder(name).realm("secrets").cookie(cookie).identity_file(file);
+        let node = MeshBuilder::new(name).realm("secrets").cookie(cookie).identity_file(file);
         node.memory(network.clone(), addr(host)).join_timeout(Duration::from_secs(1))
     };
     let builder = node("first", 1, &cookie);

@@ -3,6 +3,7 @@
 use tokio::time::sleep;
 
 use super::*;
+use crate::builder::MeshBuilder;
 
 const FIVE_SEEDS: [&str; 3] = ["pods:9443", "10.0.0.4:9443", "10.0.0.5:9443"];
 
@@ -91,7 +92,7 @@ async fn seeds_that_refuse_the_connection_are_not_waited_for() {
     let seeds = [(); 5].map(|()| bind()).map(|socket| socket.local_addr().unwrap());
     let start = |addr| {
         let cookie = Cookie::new(&b"of a test"[..]).unwrap();
-        let node = Mesh::builder("pod").realm("refused").cookie(cookie).local_discovery(false);
+        let node = MeshBuilder::new("pod").realm("refused").cookie(cookie).local_discovery(false);
         let node = node.listen(addr).join_timeout(TEST_TIMEOUT);
         seeds.iter().fold(node, |node, seed| node.seed(seed.to_string())).start()
     };

@@ -124,6 +124,15 @@ impl ObservedAddr {
     }
 }
 
+/// The initial values of the fields of [`Reachability`] that have the same names.
+pub(crate) struct ReachConfig {
+    pub(crate) route_targets: Option<RouteTargets>,
+    pub(crate) is_addr_guess: bool,
+    pub(crate) may_need_relay: bool,
+    pub(crate) is_relay: bool,
+    pub(crate) has_tcp_port: bool,
+}
+
 impl Reachability {
     /// `may_need_relay` is false if the node's address was configured, or if it does not use
     /// relays.

@@ -56,9 +56,10 @@ mod tests {
 
     use tokio::time::sleep;
 
+    use crate::MemoryNetwork;
+    use crate::builder::MeshBuilder;
     use crate::identity::{Cookie, NodeId};
     use crate::membership::{Member, MembershipInput};
-    use crate::{MemoryNetwork, Mesh};
 
     #[tokio::test(start_paused = true)]
     async fn member_missing_in_the_directory_of_a_peer_is_removed_only_when_it_cannot_be_reached() {
@@ -66,7 +67,7 @@ mod tests {
         let addr = |host| SocketAddr::from(([10, 0, 0, host], 7000));
         let build = |host| {
             let cookie = Cookie::new(&b"of a test"[..]).unwrap();
-            Mesh::builder("n").realm("test").cookie(cookie).memory(network.clone(), addr(host))
+            MeshBuilder::new("n").realm("test").cookie(cookie).memory(network.clone(), addr(host))
         };
         let node = build(1).start().await.unwrap();
         let alive = build(2).seed(node.addr().to_string()).start().await.unwrap();

@@ -35,8 +35,9 @@ mod tests {
     use std::net::SocketAddr;
 
     use super::*;
+    use crate::MemoryNetwork;
+    use crate::builder::MeshBuilder;
     use crate::identity::Cookie;
-    use crate::{MemoryNetwork, Mesh};
 
     #[tokio::test(start_paused = true)]
     async fn generation_that_no_gossip_announces_is_taken_from_the_record() {
@@ -44,7 +45,7 @@ mod tests {
         let build = |host| {
             let addr = SocketAddr::from(([10, 0, 0, host], 7000));
             let cookie = Cookie::new(&b"of a test"[..]).unwrap();
-            Mesh::builder("n").realm("test").cookie(cookie).memory(network.clone(), addr)
+            MeshBuilder::new("n").realm("test").cookie(cookie).memory(network.clone(), addr)
         };
         let node = build(1).start().await.unwrap();
         let peer = build(2).seed(node.addr().to_string()).start().await.unwrap();

@@ -9,9 +9,10 @@ use std::time::Duration;
 use test_support::TestCa;
 use tokio::time::sleep;
 
+use crate::builder::MeshBuilder;
 use crate::trust::folder::CertFolder;
 use crate::trust::policy::TrustPolicy;
-use crate::{IncidentKind, MemoryNetwork, Mesh};
+use crate::{IncidentKind, MemoryNetwork};
 
 #[tokio::test(start_paused = true)]
 async fn leaf_cannot_connect_as_a_member() {
@@ -19,7 +20,7 @@ async fn leaf_cannot_connect_as_a_member() {
     let start = async |name: &str, host: u8| {
         let (certs, addr) = (dir.path().join(name), SocketAddr::from(([10, 0, 0, host], 7000)));
         ca.issue(&certs, &format!("shop/member/{name}"));
-        let builder = Mesh::builder(name).realm("shop").certs(certs).seed("10.0.0.1:7000");
+        let builder = MeshBuilder::new(name).realm("shop").certs(certs).seed("10.0.0.1:7000");
         builder.memory(network.clone(), addr).start().await.unwrap()
     };
     let (member, till) = (start("db", 1).await, start("till", 2).await);

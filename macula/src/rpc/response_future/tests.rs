@@ -6,10 +6,11 @@ use tokio::sync::Notify;
 use tokio::time::{sleep, sleep_until, timeout};
 
 use super::*;
+use crate::MemoryNetwork;
+use crate::builder::MeshBuilder;
 use crate::identity::Cookie;
 use crate::rpc::admission::Gate;
 use crate::rpc::{Answer, Handler, HandlerError, Incoming, Method, Service};
-use crate::{MemoryNetwork, Mesh};
 
 const MS: Duration = Duration::from_millis(1);
 const KEY: [u8; 8] = *b"a shape!";
@@ -41,10 +42,10 @@ impl Handler for Late {
     }
 }
 
-fn node(network: &MemoryNetwork, name: &str, host: u8) -> crate::MeshBuilder {
+fn node(network: &MemoryNetwork, name: &str, host: u8) -> MeshBuilder {
     let addr = SocketAddr::from(([10, 0, 0, host], 7000));
     let cookie = Cookie::new(&b"of a test"[..]).unwrap();
-    Mesh::builder(name).realm("test").cookie(cookie).memory(network.clone(), addr)
+    MeshBuilder::new(name).realm("test").cookie(cookie).memory(network.clone(), addr)
 }
 
 /// The caller's deadline expires before the extension arrives, while the future is not being

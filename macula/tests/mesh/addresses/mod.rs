@@ -10,8 +10,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::builder::MeshBuilder;
 use macula::rpc::{Executed, RpcError};
-use macula::{MemoryNetwork, Mesh, MeshBuilder, PeerPath};
+use macula::{MemoryNetwork, Mesh, PeerPath};
 use quinn::udp::{RecvMeta, Transmit};
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;

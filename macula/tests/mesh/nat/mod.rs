@@ -9,10 +9,11 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::builder::MeshBuilder;
 use macula::identity::Cookie;
 use macula::rpc::admission::Gate;
 use macula::rpc::{Answer, Handler, HandlerError, Headers, Incoming, Method, Service};
-use macula::{Limits, MemoryNetwork, Mesh, MeshBuilder, NatMapping, PeerPath, Reach, RelayLimits};
+use macula::{Limits, MemoryNetwork, Mesh, NatMapping, PeerPath, Reach, RelayLimits};
 use tokio::time::{Instant, sleep};
 
 use crate::fixture::{KEY, PATIENCE, request, until};
@@ -99,7 +100,7 @@ impl World {
     }
 
     fn builder(&self, name: &str, addr: SocketAddr) -> MeshBuilder {
-        let builder = Mesh::builder(name).realm("test").cookie(self.cookie.clone());
+        let builder = MeshBuilder::new(name).realm("test").cookie(self.cookie.clone());
         let builder = builder.memory(self.network.clone(), addr).join_timeout(PATIENCE);
         self.seeds.iter().fold(builder, MeshBuilder::seed)
     }

@@ -337,7 +337,7 @@ async fn node_of_another_realm_is_rejected_with_its_own_address_over_tcp() {
 async fn relay_does_not_start_when_its_tcp_port_is_taken() {
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let port = taken.local_addr().unwrap();
-    let relay = Mesh::builder("relay").cookie(Cookie::generate()).local_discovery(false);
+    let relay = MeshBuilder::new("relay").cookie(Cookie::generate()).local_discovery(false);
     let error = relay.seeds_from_env(false).relay_tcp(port).start().await.unwrap_err();
     assert_matches!(error, StartError::BindTcp { .. });
     assert!(error.to_string().contains(&format!("{port} for TCP")), "{error}");

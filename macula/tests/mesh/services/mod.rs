@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use crate::builder::MeshBuilder;
 use bytes::Bytes;
 use macula::directory::{Field, RecordError};
 use macula::identity::Cookie;
@@ -23,7 +24,7 @@ use macula::rpc::admission::Gate;
 use macula::rpc::{
     Answer, Executed, Handler, HandlerError, Headers, Incoming, Method, Request, RpcError, Service,
 };
-use macula::{MemoryNetwork, Mesh, MeshBuilder, ServeError};
+use macula::{MemoryNetwork, Mesh, ServeError};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
@@ -78,7 +79,7 @@ fn service(name: &str, ids: &[u64], echo: &Arc<Echo>) -> Service {
 fn builder(network: &MemoryNetwork, name: &str, host: u8) -> MeshBuilder {
     let addr = SocketAddr::from(([10, 0, 0, host], 7000));
     let cookie = Cookie::new(&b"of a test"[..]).unwrap();
-    Mesh::builder(name).realm("test").cookie(cookie).memory(network.clone(), addr)
+    MeshBuilder::new(name).realm("test").cookie(cookie).memory(network.clone(), addr)
 }
 
 /// Starts two nodes and waits until they have discovered each other.

@@ -262,7 +262,7 @@ async fn reload_never_adopts_a_revoked_certificate() {
     for arrives_with_it in [false, true] {
         let (hosts, now) = (Hosts::new(), SystemTime::now());
         hosts.ca.issue(&hosts.dir(9), "shop/admin/ops");
-        let admin = Mesh::builder("ops").realm("shop").certs(hosts.dir(9));
+        let admin = MeshBuilder::new("ops").realm("shop").certs(hosts.dir(9));
         let admin = admin.memory(hosts.network.clone(), addr(9)).start().await.unwrap();
         admin.revoke("n2", now - 3600 * SECOND).unwrap();
         let nodes = hosts.start(2).await;

@@ -19,7 +19,7 @@ fn members(node: &Mesh) -> Vec<String> {
 /// Starts a leaf whose only seed is host 2.
 async fn start_leaf(hosts: &Hosts) -> Mesh {
     hosts.ca.issue(&hosts.dir(LEAF), "shop/leaf/till");
-    let leaf = Mesh::builder("till").realm("shop").certs(hosts.dir(LEAF));
+    let leaf = MeshBuilder::new("till").realm("shop").certs(hosts.dir(LEAF));
     let leaf = leaf.memory(hosts.network.clone(), addr(LEAF)).join_timeout(2 * SECOND);
     leaf.seed(addr(2).to_string()).start().await.unwrap()
 }
@@ -53,7 +53,7 @@ async fn holder_believes_no_notice_of_a_revoked_seed() {
     let thief = hosts.server(1).start().await.unwrap();
     thief.revoke("n2", SystemTime::now()).unwrap();
     hosts.ca.issue(&hosts.dir(ADMIN), "shop/admin/ops");
-    let admin = Mesh::builder("ops").realm("shop").certs(hosts.dir(ADMIN));
+    let admin = MeshBuilder::new("ops").realm("shop").certs(hosts.dir(ADMIN));
     let admin = admin.memory(hosts.network.clone(), addr(ADMIN)).start().await.unwrap();
     admin.revoke("n1", SystemTime::now()).unwrap();
     hosts.write(2, "revoked.pem", &admin.export_revocations());

@@ -2,8 +2,9 @@
 
 use std::time::SystemTime;
 
+use crate::builder::MeshBuilder;
 use macula::trust::Role;
-use macula::{IncidentKind, Mesh, MeshBuilder};
+use macula::{IncidentKind, Mesh};
 use tokio::time::sleep;
 
 use super::{Hosts, RELOAD_TIME, call, call_all_for, hold_call, incident, rejection, start_all};

@@ -13,10 +13,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::builder::MeshBuilder;
 use bytes::Bytes;
 use macula::rpc::admission::Gate;
 use macula::rpc::{DeadlineBudget, Handler, HandlerFuture, Incoming, Method, RpcError, Service};
-use macula::{IncidentKind, MemoryNetwork, Mesh, MeshBuilder};
+use macula::{IncidentKind, MemoryNetwork, Mesh};
 use tempfile::TempDir;
 use test_support::{TestCa, write_private};
 use tokio::task::JoinHandle;
@@ -76,7 +77,7 @@ impl Hosts {
     }
 
     fn builder(&self, host: u8, name: &str) -> MeshBuilder {
-        let builder = Mesh::builder(name).realm("shop").config_dir(self.dir(host));
+        let builder = MeshBuilder::new(name).realm("shop").config_dir(self.dir(host));
         let builder = builder.memory(self.network.clone(), addr(host)).join_timeout(2 * SECOND);
         builder.seed(addr(1).to_string())
     }

@@ -249,7 +249,7 @@ async fn revocation_outlasts_a_later_one_whose_ca_is_removed() {
         next.issue(&hosts.dir(2), "shop/member/n2");
         next.issue(&hosts.dir(ADMIN), "shop/admin/new");
         // Without a configuration directory, no file could restore the revocation.
-        let diskless = Mesh::builder("n1").realm("shop").certs(hosts.dir(1));
+        let diskless = MeshBuilder::new("n1").realm("shop").certs(hosts.dir(1));
         let diskless = diskless.memory(hosts.network.clone(), addr(1));
         let mut member = if restarts { hosts.server(1) } else { diskless }.start().await.unwrap();
         let new = hosts.builder(ADMIN, "new").certs(hosts.dir(ADMIN)).hidden(true);
@@ -283,7 +283,7 @@ async fn revocation_outlasts_the_replacement_of_an_intermediate_by_its_root() {
     issuer.issue(&hosts.dir(1), "shop/member/n1");
     issuer.issue(&hosts.dir(ADMIN), "shop/admin/ops");
     // Without a configuration directory, no file could restore the revocation.
-    let member = Mesh::builder("n1").realm("shop").certs(hosts.dir(1));
+    let member = MeshBuilder::new("n1").realm("shop").certs(hosts.dir(1));
     let member = member.memory(hosts.network.clone(), addr(1)).start().await.unwrap();
     let admin = hosts.builder(ADMIN, "ops").certs(hosts.dir(ADMIN)).hidden(true);
     let admin = admin.start().await.unwrap();

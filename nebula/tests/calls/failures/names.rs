@@ -98,10 +98,11 @@ async fn control_characters_are_escaped_in_errors_and_rejected_in_node_names() {
     }
     // The mesh itself rejects such a name, so no node record contains it.
     let name = "db\u{1b}[2J\r\nroot@prod";
-    let network = site.network.clone();
-    let cookie = macula::identity::Cookie::new(b"any").unwrap();
-    let mesh = macula::Mesh::builder(name).cookie(cookie).memory(network, site.addr());
-    let refused = mesh.start().await.unwrap_err().to_string();
+    let mut settings = macula::Settings::new(name);
+    settings.trust.cookie = Some(macula::identity::Cookie::new(b"any").unwrap());
+    settings.memory = Some(site.network.clone());
+    settings.listen = Some(site.addr());
+    let refused = macula::Mesh::start(settings, Vec::new()).await.unwrap_err().to_string();
     assert_eq!(refused, "invalid node name: contains the invisible character \\u{1b}; remove it");
     let refused = site.node(name).start().await.unwrap_err().to_string();
     assert!(refused.starts_with(r"invalid node name `db\u{1b}[2J\r\nroot@prod`: "), "{refused}");

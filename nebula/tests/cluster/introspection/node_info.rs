@@ -75,11 +75,13 @@ async fn runtime_sample_is_replaced_by_a_new_one_and_removed_by_an_invalid_one()
     let mut cluster = Cluster::new();
     let web = cluster.builder("web@h1").start().await.unwrap();
     // A plain macula node can gossip arbitrary bytes as its load report.
-    let bare = macula::Mesh::builder("bare@h2")
-        .tag("odd")
-        .cookie(macula::identity::Cookie::new("of these tests".as_bytes()).unwrap());
-    let bare = bare.local_discovery(false).memory(cluster.0.clone(), "10.0.0.9:9".parse().unwrap());
-    let bare = bare.seed(web.local_addr().to_string()).start().await.unwrap();
+    let mut bare = macula::Settings::new("bare@h2");
+    bare.tags.push("odd".into());
+    bare.trust.cookie = Some(macula::identity::Cookie::new("of these tests".as_bytes()).unwrap());
+    bare.memory = Some(cluster.0.clone());
+    bare.listen = Some("10.0.0.9:9".parse().unwrap());
+    bare.seeds.push(web.local_addr().to_string());
+    let bare = macula::Mesh::start(bare, Vec::new()).await.unwrap();
     let found = || web.nodes().get(bare.id());
     // A node without a load sample is still listed with its name and tags.
     wait_for_nodes(&web, 2).await;

@@ -32,9 +32,13 @@ async fn node_keeps_its_identity_and_its_realm() {
         assert_eq!(topology.hash().to_string(), files.read("nodes.hash"));
 
         // This peer finds the cluster secret in its configuration directory.
-        let peer = Mesh::builder("mesh").realm(REALM).config_dir(files.dir());
-        let peer = peer.local_discovery(false).seeds_from_env(false);
-        let peer = peer.listen(([127, 0, 0, 1], 0).into()).start().await.unwrap();
+        let mut peer = macula::Settings::new("mesh");
+        peer.realm = REALM.into();
+        peer.config_dir = Some(files.dir().into());
+        peer.local_discovery = false;
+        peer.seeds_from_env = false;
+        peer.listen = Some(([127, 0, 0, 1], 0).into());
+        let peer = Mesh::start(peer, Vec::new()).await.unwrap();
 
         // The stored list has a placeholder, so that no other node is ever dialled.
         files.write("seeds", files.read("seeds").replace("ADDRESS", &peer.addr().to_string()));

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use quinn::udp::{RecvMeta, Transmit};
 
 use super::*;
+use crate::builder::MeshBuilder;
 use crate::identity::Cookie;
 use crate::membership::MembershipOutput;
 use crate::rpc::admission::Gate;
@@ -50,10 +51,10 @@ impl Echo {
     }
 }
 
-fn node(network: &MemoryNetwork, name: &str, host: u8) -> crate::MeshBuilder {
+fn node(network: &MemoryNetwork, name: &str, host: u8) -> MeshBuilder {
     let addr = SocketAddr::from(([10, 0, 0, host], 7000));
     let cookie = Cookie::new(&b"of a test"[..]).unwrap();
-    Mesh::builder(name).realm("test").cookie(cookie).memory(network.clone(), addr)
+    MeshBuilder::new(name).realm("test").cookie(cookie).memory(network.clone(), addr)
 }
 
 async fn call_echo(

@@ -4,10 +4,11 @@ use std::pin::Pin;
 use futures_util::future::join_all;
 
 use super::*;
+use crate::builder::MeshBuilder;
 use crate::identity::Cookie;
 use crate::rpc::admission::Gate;
 use crate::rpc::{Answer, Handler, HandlerError, Incoming, Method, Service};
-use crate::{Limits, MemoryNetwork, MeshBuilder};
+use crate::{Limits, MemoryNetwork};
 
 const MS: Duration = Duration::from_millis(1);
 const TEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -34,7 +35,7 @@ fn build(network: &MemoryNetwork, host: u8) -> MeshBuilder {
     let addr = SocketAddr::from(([10, 0, 0, host], 7000));
     let cookie = Cookie::new(&b"of a test"[..]).unwrap();
     let limits = Limits { kept_connections: 2, ..Limits::default() };
-    let builder = Mesh::builder(format!("n{host}")).realm("test").cookie(cookie).limits(limits);
+    let builder = MeshBuilder::new(format!("n{host}")).realm("test").cookie(cookie).limits(limits);
     builder.memory(network.clone(), addr).join_timeout(TEST_TIMEOUT)
 }
 

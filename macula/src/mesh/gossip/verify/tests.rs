@@ -5,6 +5,7 @@ use futures_util::future::join_all;
 use tokio::time::{advance, interval, sleep};
 
 use super::*;
+use crate::builder::MeshBuilder;
 use crate::identity::Cookie;
 use crate::rpc::channel::Channel;
 use crate::{MemoryNetwork, Mesh};
@@ -16,7 +17,7 @@ const ONE_WAY_DELAY: Duration = Duration::from_millis(18);
 async fn node(network: &MemoryNetwork, host: u8, seed: Option<&Mesh>) -> Mesh {
     let addr = SocketAddr::from(([10, 0, 0, host], 7000));
     let cookie = Cookie::new(&b"of a test"[..]).unwrap();
-    let builder = Mesh::builder("n").realm("test").cookie(cookie).memory(network.clone(), addr);
+    let builder = MeshBuilder::new("n").realm("test").cookie(cookie).memory(network.clone(), addr);
     match seed {
         Some(seed) => builder.seed(seed.addr().to_string()).start().await.unwrap(),
         None => builder.start().await.unwrap(),
@@ -108,7 +109,7 @@ async fn ping_succeeds_while_either_node_closes_the_unused_connection() {
     let build = |host: u8| {
         let addr = SocketAddr::from(([10, 0, 0, host], 7000));
         let cookie = Cookie::new(&b"of a test"[..]).unwrap();
-        let builder = Mesh::builder("n").realm("test").cookie(cookie);
+        let builder = MeshBuilder::new("n").realm("test").cookie(cookie);
         builder.limits(limits.clone()).memory(network.clone(), addr)
     };
     let one = build(1).start().await.unwrap();

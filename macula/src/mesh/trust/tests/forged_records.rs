@@ -6,9 +6,10 @@ use std::time::Duration;
 use test_support::TestCa;
 use tokio::time::sleep;
 
+use crate::MemoryNetwork;
+use crate::builder::MeshBuilder;
 use crate::identity::{Cookie, SecretKey};
 use crate::trust::policy::TrustPolicy;
-use crate::{MemoryNetwork, Mesh, MeshBuilder};
 
 fn addr(host: u8) -> SocketAddr {
     SocketAddr::from(([10, 0, 0, host], 9443))
@@ -20,7 +21,7 @@ async fn record_with_a_copied_credential_is_rejected_when_a_third_node_forwards_
     let (network, ca, temp) = (MemoryNetwork::new(1), TestCa::new(), tempfile::tempdir().unwrap());
     let cookie = || Cookie::new(&b"of a test"[..]).unwrap();
     let builder = |host, name: &str| {
-        let builder = Mesh::builder(name).realm("shop").seed(addr(1).to_string());
+        let builder = MeshBuilder::new(name).realm("shop").seed(addr(1).to_string());
         builder.memory(network.clone(), addr(host))
     };
     let certified = |host, name: &str| {

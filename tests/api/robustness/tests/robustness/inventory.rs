@@ -31,7 +31,7 @@ const NOT_SETTINGS: &str = "ConcurrencyLimits::method ConcurrencyLimits::service
     NodeRecord::resync_phase NodeRecord::standing \
     Permit::observe Lease::new Lease::is_held Lease::remaining Lease::renew Method::new \
     ServiceInfo::find Service::started View::providers View::provider_list next_generation \
-    MeshBuilder::identity_in_life NodeBuilder::random_seed MemoryNetwork::new Cluster::new run \
+    Request::new NodeBuilder::random_seed MemoryNetwork::new Cluster::new run \
     Leaf::is_open Leaf::types_key NodeClock::new hub_request run_blocking_method \
     Mesh::leaf_changes StoredCall::with_size_limit Mesh::send_queued RequestTemplate::new \
     CompletionQueue::new CompletionQueue::notify CompletionQueue::poll_next";

@@ -7,7 +7,7 @@ use std::time::Duration;
 use macula::identity::Cookie;
 use macula::rpc::admission::Gate;
 use macula::rpc::{self, DeadlineBudget, Handler, HandlerFuture, Request};
-use macula::{Mesh, MeshBuilder};
+use macula::{Mesh, Settings};
 use nebula::plugin::{Host, Plugin};
 use nebula::prelude::*;
 use nebula::stream::{self, StreamExt as _};
@@ -179,8 +179,11 @@ impl World {
         drop(self);
         sleep(PORT_RELEASE_TIME).await;
         for address in addresses {
-            let mesh = Mesh::builder("successor").cookie(Cookie::new(cookie("other")).unwrap());
-            let mesh = mesh.memory(network.clone(), address).start().await;
+            let mut settings = Settings::new("successor");
+            settings.trust.cookie = Some(Cookie::new(cookie("other")).unwrap());
+            settings.memory = Some(network.clone());
+            settings.listen = Some(address);
+            let mesh = Mesh::start(settings, Vec::new()).await;
             mesh.expect("a stopped node holds its port").abort();
         }
         sleep(5 * MINUTE).await;
@@ -212,11 +215,14 @@ impl World {
     }
 
     /// Like [`builder`](Self::builder), for a mesh.
-    pub(crate) fn mesh_builder(&self, number: u8) -> MeshBuilder {
-        let builder = Mesh::builder(format!("extra-{number}")).realm("testing");
-        let builder = builder.cookie(Cookie::new(cookie("testing")).unwrap());
-        let builder = builder.memory(self.cluster.network().clone(), address(number));
-        builder.seed(self.db.local_addr().to_string())
+    pub(crate) fn mesh_settings(&self, number: u8) -> Settings {
+        let mut settings = Settings::new(format!("extra-{number}"));
+        settings.realm = "testing".into();
+        settings.trust.cookie = Some(Cookie::new(cookie("testing")).unwrap());
+        settings.memory = Some(self.cluster.network().clone());
+        settings.listen = Some(address(number));
+        settings.seeds.push(self.db.local_addr().to_string());
+        settings
     }
 
     /// A bridge of the cluster, at the addresses 1 and 2, that exports [`Shop`] and [`Sold`].

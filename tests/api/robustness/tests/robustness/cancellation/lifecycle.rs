@@ -54,14 +54,14 @@ fn limit_ms(service: &ServiceHandle) -> Option<u64> {
 
 pub(super) fn rows() -> Vec<Case> {
     vec![
-        row("MeshBuilder::start", async |w, cut| {
-            if let Some(mesh) = cut.run(w.mesh_builder(1).start()).await {
+        row("Mesh::start", async |w, cut| {
+            if let Some(mesh) = cut.run(macula::Mesh::start(w.mesh_settings(1), Vec::new())).await {
                 mesh.unwrap().shutdown(SECOND).await;
             }
             assert_stopped(w).await;
         }),
         row("Mesh::shutdown", async |w, cut| {
-            let mesh = w.mesh_builder(1).start().await.unwrap();
+            let mesh = macula::Mesh::start(w.mesh_settings(1), Vec::new()).await.unwrap();
             cut.run(mesh.shutdown(SECOND)).await;
             drop(mesh);
             assert_stopped(w).await;

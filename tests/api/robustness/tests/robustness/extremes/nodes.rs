@@ -65,7 +65,7 @@ pub(super) fn rows() -> Vec<Case> {
             run_node(w, w.builder(1).grace(x.time())).await
         }),
         row(
-            "NodeBuilder::bootstrap_timeout MeshBuilder::bootstrap_timeout",
+            "NodeBuilder::bootstrap_timeout Settings::bootstrap_timeout",
             [WORKS; 2],
             async |w, x| run_node(w, w.builder(1).bootstrap_timeout(x.time())).await,
         ),
@@ -146,11 +146,13 @@ pub(super) fn rows() -> Vec<Case> {
             with_file(w, &keys, &x.pick(0, i64::MAX).to_string()).await
         }),
         row(
-            "MeshBuilder::join_timeout Mesh::answering Mesh::first_to_answer Mesh::refresh \
+            "Settings::join_timeout Mesh::answering Mesh::first_to_answer Mesh::refresh \
              Mesh::limit_wait_for_lost_peers Mesh::shutdown Mesh::was_denied",
             [WORKS; 2],
             async |w, x| {
-                let mesh = w.mesh_builder(1).join_timeout(x.time()).start().await?;
+                let mut settings = w.mesh_settings(1);
+                settings.join_timeout = x.time();
+                let mesh = macula::Mesh::start(settings, Vec::new()).await?;
                 assert_eq!(mesh.refresh(x.time()).await.is_empty(), x == Extreme::Max);
                 assert_eq!(mesh.answering(&[w.db.id()], x.time()).await.len(), x.pick(0, 1));
                 let winner = mesh.first_to_answer(&[w.db.id()], x.time()).await;
