@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use macula::fleet::HUB;
+use macula::HUB;
 use nebula::diagnostics::Departure;
 use nebula::extend::bridging::any_cluster;
 use nebula::nodes::{LeafInfo, Leaves, ServiceDescription};

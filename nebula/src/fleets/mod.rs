@@ -13,9 +13,9 @@ pub(crate) mod leaf_targets;
 pub(crate) mod leaves;
 mod report;
 mod route;
-mod subscribers;
 #[cfg(feature = "testing")]
 mod settle;
+mod subscribers;
 mod targets;
 pub(crate) mod watch;
 
