@@ -144,7 +144,7 @@ pub(super) fn reply(value: &impl Serialize) -> Result<Answer, HandlerError> {
 }
 
 /// Calls one of the methods above on the node `to`, with postcard and without retries.
-pub(super) async fn call<R: DeserializeOwned>(
+pub(crate) async fn call<R: DeserializeOwned>(
     mesh: &Mesh,
     to: NodeId,
     method: u64,
