@@ -3,24 +3,19 @@
 //! A service and each of its plugins have their own configuration type, deserialized with serde.
 //! The configuration is merged from five layers; later layers override earlier ones:
 //!
-//! | layer | what it is |
-//! |---|---|
-//! | [`Code`](Layer::Code) | the value that the service or the plugin is built with |
-//! | [`File`](Layer::File) | a TOML file |
-//! | [`Environment`](Layer::Environment) | environment variables with a given prefix |
-//! | [`Start`](Layer::Start) | values passed when the instance is started or the plugin is added |
-//! | [`Runtime`](Layer::Runtime) | updates made while the service runs |
+//! 1. the defaults in code, which the service or the plugin is built with;
+//! 2. a TOML file;
+//! 3. environment variables with a given prefix;
+//! 4. values passed when the instance is started or the plugin is added;
+//! 5. updates made while the service runs.
 //!
-//! Tables are merged key by key, to any depth; arrays and all other values are replaced. Keys at
-//! the top level belong to the service; the section of a plugin is `[plugins.<name>]`. The keys
-//! `name`, `class`, `version`, `paused` and `silent` at the top level can be set in code only. The
-//! layers are kept and merged again after each change: a value that was set at run time stays set
-//! when the file is read again.
+//! **Tables merge by key, and any other value replaces.** Keys at the top level belong to the
+//! service; the section of a plugin is `[plugins.<name>]`. The keys `name`, `class`, `version`,
+//! `paused` and `silent` at the top level can be set in code only.
 //!
-//! A change is validated as a whole before any of it is applied. A value that does not match the
-//! type, or that fails `validate`, is rejected with a [`ConfigError`] that reports the key, the
-//! layer, the value and what was expected. An unknown key is logged as a warning, with the most
-//! similar known key; a type with `#[serde(deny_unknown_fields)]` rejects it.
+//! A change is validated as a whole before any of it is applied. It is rejected with a
+//! [`ConfigError`] if a key is unknown, if a value does not match its type or fails validation, or
+//! if the type would drop a value.
 //!
 //! ```
 //! # use nebula::prelude::*;
@@ -48,22 +43,21 @@
 //! # drop(service);
 //! ```
 //!
-//! Defaults and [`Patch::of`] are merged in their serialized form. A value that would be lost
-//! because its `Serialize` skips or masks it is rejected with [`ConfigError::NotWritten`].
-//!
 //! # Enums and aliases
 //!
-//! A layer that selects another variant of an enum replaces the variant, whatever the enum's tagging.
-//! Unless the enum is externally tagged, fields that both variants have keep their values, if these
-//! fit the new variant. For an `untagged` enum, set all required fields of the new variant, or the
-//! keys are logged as unused.
-//! A key with `#[serde(alias)]` overrides and merges like the field's own name.
+//! | enum | a layer selects another variant |
+//! |---|---|
+//! | externally tagged, serde's default | by naming it: `store.Disk.path = "/a"` |
+//! | with `tag` | by changing the tag; fields that both variants have keep their values |
+//! | `untagged`, flattened, or with `tag` and `content` | only if the new variant uses all keys of the old one |
 //!
-//! Both are found by deserializing trial values, so they are off with `NEBULA_PROBING=0`, and may fail
-//! in a section with over a thousand values, or if a layer changes over a hundred enums. No value is
-//! dropped to pass a validation, unless serde hides that inside an `untagged` variant, or it reports
-//! a missing field. An `untagged` enum with `deny_unknown_fields` cannot change its variant if it is
-//! flattened or has `expecting`, because its error may be a failed validation.
+//! So a change of `port` cannot turn an untagged `Tls { port, cert }` into `Plain { port }`: it is
+//! rejected, because `cert` would be dropped. An enum with `tag` has the same limit if it has
+//! `deny_unknown_fields`, or is inside a flattened field or a variant with `tag` or `untagged`.
+//!
+//! Write a key as the type serializes it. A `#[serde(alias)]` is another key, which is rejected if
+//! a lower layer has the field. Inside `flatten` and the variants of an enum, serde does not name
+//! the fields, so a key counts as unknown if the result does not serialize it.
 //!
 //! # Environment variables
 //!
@@ -86,21 +80,25 @@
 //! a key with uppercase letters, but plugin names are matched case-insensitively.
 //!
 //! A section for a plugin that the service does not have is a warning in the file or the
-//! environment, which services may share, and an error in the other layers.
+//! environment, because the plugin may be added later, and an error in the other layers.
 //!
 //! # Skipped fields
 //!
-//! For two kinds of field, serde gives no way to detect a lost value. They are silently reset to
-//! their default when another layer changes their section, unless [`Schema::keep`] copies them:
+//! The defaults are merged in their serialized form. While no layer changes a section, its value
+//! from code is used as is. Otherwise the change is rejected if the value has
 //!
-//! - fields with `#[serde(skip)]`;
-//! - fields with `skip_serializing` and a default that are inside a `flatten` field, in a struct
-//!   that has one, or in an enum with `tag` or `untagged`.
+//! - a field with `skip`, or with `skip_serializing` that no layer sets, unless [`Schema::keep`]
+//!   copies it;
+//! - a string that serializes as a mask with `***` or `redacted`, unless a layer sets it or the
+//!   schema has `keep`;
+//! - a field that `skip_serializing_if` omits, and that would come back with another value.
 //!
-//! Supply skipped or masked values, especially secrets, in the file or the environment, and change
-//! them with a TOML string.
+//! Serde does not reveal a skipped field, so it is detected by the size of its struct. **A field is
+//! missed, and so reset unless `keep` copies it,** if it fits into the struct's padding, as a `bool`
+//! may; if `skip_serializing_if` omits another field of the struct; and in tuple structs, in the
+//! variants of an enum, and in or beside a flattened field.
 
 #[doc(no_inline)]
 pub use toml::{Table, Value};
 
-pub use nebula_config::{ConfigError, Invalid, Layer, Origin, Patch, Schema, Watched};
+pub use crate::serve::settings::{ConfigError, Invalid, Patch, Schema, Watched};

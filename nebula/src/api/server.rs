@@ -14,7 +14,7 @@
 
 pub use crate::serve::supervisor::children::{Outcome, Strategy};
 pub use crate::serve::supervisor::lifecycle::{
-    DesiredState, Failure, LifecycleError, NotReady, ServiceState, ServiceStatus, UnknownStatus,
+    DesiredState, Failure, LifecycleError, NotReady, ServiceState, ServiceStatus,
 };
 
 #[cfg(feature = "actors")]

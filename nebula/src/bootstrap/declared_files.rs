@@ -58,7 +58,9 @@ impl DeclaredFiles {
                 loop {
                     tokio::time::sleep(POLL_INTERVAL).await;
                     let read = file.read().await.map_err(|error| error.to_string());
-                    let Some(node) = node().filter(|it| !it.mesh().is_draining()) else { return };
+                    let Some(node) = node().filter(|node| !node.mesh().is_draining()) else {
+                        return;
+                    };
                     file.update(read, &node);
                 }
             };

@@ -5,8 +5,6 @@
 use std::net::AddrParseError;
 use std::{fmt, io};
 
-use nebula_config::ConfigError;
-
 use crate::contract::context::errors::ExtendError;
 use crate::contract::info::BadServiceName;
 use crate::contract::status::{IntoStatus, Status};
@@ -139,16 +137,6 @@ impl From<AddrParseError> for Error {
     }
 }
 
-impl From<ConfigError> for Error {
-    fn from(error: ConfigError) -> Self {
-        let converted = Self::from_display(&error);
-        match error {
-            ConfigError::Read { source, .. } => converted.caused_by(source),
-            error => converted.caused_by(error),
-        }
-    }
-}
-
 impl From<BadServiceName> for Error {
     fn from(error: BadServiceName) -> Self {
         Self::from_display(&error).with_origin(error)
@@ -234,10 +222,6 @@ mod tests {
         let source = std::error::Error::source(&error).unwrap();
         assert_eq!(source.to_string(), error.to_string());
         assert!(std::error::Error::source(&Error::msg("no cookie")).is_none());
-        let source = io::Error::from(io::ErrorKind::NotFound);
-        let error = Error::from(ConfigError::Read { path: "users.toml".into(), source });
-        assert!(error.to_string().starts_with("cannot read file `users.toml`: "), "{error}");
-        assert!(std::error::Error::source(&error).is_some());
     }
 
     #[test]

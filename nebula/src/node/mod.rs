@@ -60,7 +60,6 @@ pub(crate) struct SharedNodeState {
     /// Server-side state, shared by this node's services.
     pub(crate) server: Arc<ServingNode>,
     pub(crate) is_client_only: bool,
-    pub(crate) registry: Registry,
     pub(crate) extensions: Extensions,
     pub(crate) features: Vec<Box<dyn feature::Feature>>,
     pub(crate) history: Arc<NodeHistory>,
@@ -79,7 +78,7 @@ impl Node {
     }
 
     pub(crate) fn from_shared(shared: SharedNodeState) -> Self {
-        shared.extensions.insert(shared.registry.clone());
+        shared.extensions.insert(Registry::default());
         let shared = Arc::new(Opaque::new(shared));
         let node: Weak<Opaque<SharedNodeState>> = Arc::downgrade(&shared);
         shared.server.node.set(node).discard("set only here");

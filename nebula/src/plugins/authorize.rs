@@ -2,11 +2,9 @@
 
 use std::borrow::Cow;
 
-use crate::serve::supervisor::children::Children;
 use macula::identity::NodeId;
 use macula::trust::access::{MAX_RULES, Subject};
 pub use macula::trust::access::{MalformedRule, Rule, Verdict, Who};
-use nebula_config::{Invalid, Schema};
 use serde::{Deserialize, Serialize};
 
 use super::common::{PluginSettings, require_methods};
@@ -14,6 +12,8 @@ use crate::contract::context::Caller;
 use crate::contract::error::Result;
 use crate::contract::status::Status;
 use crate::serve::plugin::{Host, Inbound, Plugin, Refusal, Updated};
+use crate::serve::settings::{Invalid, Schema};
+use crate::serve::supervisor::children::Children;
 
 /// Rejects calls based on the caller, as [`Denied`](crate::CallError::Denied) with the status
 /// `forbidden` and the rule that applied. Rejected calls have not been executed.
@@ -58,7 +58,7 @@ use crate::serve::plugin::{Host, Inbound, Plugin, Refusal, Updated};
 ///
 /// let web = Rule::allow(Who::tag("web")).method("find").method("list_*");
 /// assert_eq!(web.to_string(), "allow &web: find, list_*");
-/// let authorize = Authorize::new().deny_name("web-3").rule(web).allow_name("db-*");
+/// let authorize = Authorize::new().rule(Rule::deny(Who::name("web-3"))).rule(web).allow_name("db-*");
 /// # drop(authorize);
 /// ```
 #[derive(Debug)]
@@ -117,12 +117,6 @@ impl Authorize {
         self
     }
 
-    /// Allows the node with this id to call all methods.
-    #[must_use]
-    pub fn allow_node(self, id: NodeId) -> Self {
-        self.rule(Rule::allow(Who::Node(id)))
-    }
-
     /// Allows nodes with this name to call all methods. See [`Who::Name`] for the syntax.
     #[must_use]
     pub fn allow_name(self, name: impl Into<String>) -> Self {
@@ -133,24 +127,6 @@ impl Authorize {
     #[must_use]
     pub fn allow_tag(self, tag: impl Into<String>) -> Self {
         self.rule(Rule::allow(Who::tag(tag)))
-    }
-
-    /// Denies all methods to the node with this id.
-    #[must_use]
-    pub fn deny_node(self, id: NodeId) -> Self {
-        self.rule(Rule::deny(Who::Node(id)))
-    }
-
-    /// Denies all methods to nodes with this name. See [`Who::Name`] for the syntax.
-    #[must_use]
-    pub fn deny_name(self, name: impl Into<String>) -> Self {
-        self.rule(Rule::deny(Who::name(name)))
-    }
-
-    /// Denies all methods to nodes with this tag.
-    #[must_use]
-    pub fn deny_tag(self, tag: impl Into<String>) -> Self {
-        self.rule(Rule::deny(Who::tag(tag)))
     }
 
     /// Allows callers that no rule matches.
@@ -168,7 +144,6 @@ impl Authorize {
     }
 }
 
-#[doc(hidden)]
 impl Subject for Caller {
     fn id(&self) -> NodeId {
         self.id

@@ -15,12 +15,10 @@ use std::borrow::Cow;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use crate::serve::supervisor::children::Children;
 use bytes::Bytes;
 use macula::rpc::Headers;
 use macula::sync::Mutex;
 use nebula_codec::size_limit::count_discarded;
-use nebula_config::{Invalid, Schema};
 use serde::{Deserialize, Serialize};
 
 use self::store::{KeyParts, ReplyCacheInner, header_reads};
@@ -30,6 +28,8 @@ use crate::contract::context::header_reads::HeaderReads;
 use crate::contract::context::trace::otel;
 use crate::contract::error::{Error, Result};
 use crate::serve::plugin::{Around, Host, Inbound, Plugin, Refusal, Updated};
+use crate::serve::settings::{Invalid, Schema};
+use crate::serve::supervisor::children::Children;
 
 /// The default and the maximum number of replies.
 const DEFAULT_ENTRIES: u32 = 1024;

@@ -4,13 +4,13 @@
 use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
-use nebula_config::{Invalid, Schema};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
 use crate::contract::error::{Error, Result};
 use crate::serve::plugin::{Ended, Host, Refusal, Updated};
+use crate::serve::settings::{Invalid, Schema};
 
 /// The settings of a plugin: the values set in code until it starts, then the effective
 /// configuration.

@@ -4,14 +4,14 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::serve::supervisor::children::Children;
 use macula::sync::Mutex;
-use nebula_config::{Invalid, Schema};
 use serde::{Deserialize, Serialize};
 
 use super::common::{PluginSettings, require_methods};
 use crate::contract::error::Result;
 use crate::serve::plugin::{Around, Host, Plugin, Refusal, Updated};
+use crate::serve::settings::{Invalid, Schema};
+use crate::serve::supervisor::children::Children;
 
 /// The default retry delay for callers, since the duration of calls is unknown.
 const RETRY_AFTER_MS: u32 = 10;

@@ -3,13 +3,13 @@
 use std::borrow::Cow;
 use std::sync::OnceLock;
 
-use crate::serve::supervisor::children::Children;
 use metrics::{Counter, Gauge, Histogram, Unit, counter, gauge, histogram};
 
 use super::common::{OUTCOMES, outcome};
 use crate::contract::error::Result;
 use crate::contract::info::MethodInfo;
 use crate::serve::plugin::{Around, Finished, Host, Plugin, Refusal};
+use crate::serve::supervisor::children::Children;
 
 /// Records call counts and durations of a service through the `metrics` facade, for whichever
 /// recorder is installed. Needs the feature `metrics`.

@@ -3,10 +3,8 @@
 use std::borrow::Cow;
 use std::time::Duration;
 
-use crate::serve::supervisor::children::Children;
 use macula::identity::NodeId;
 use macula::sync::Mutex;
-use nebula_config::{Invalid, Schema};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -14,6 +12,8 @@ use super::common::PluginSettings;
 use super::logic::buckets::{KeyedTokenBuckets, TokenBucketConfig};
 use crate::contract::error::Result;
 use crate::serve::plugin::{Host, Inbound, Plugin, Refusal, Updated};
+use crate::serve::settings::{Invalid, Schema};
+use crate::serve::supervisor::children::Children;
 
 /// Limits calls per second, and rejects the excess as [`Overloaded`](crate::CallError::Overloaded).
 ///

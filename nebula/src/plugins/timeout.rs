@@ -5,14 +5,14 @@ use std::collections::BTreeMap;
 use std::pin::pin;
 use std::time::Duration;
 
-use crate::serve::supervisor::children::Children;
-use nebula_config::{Invalid, Schema};
 use serde::{Deserialize, Serialize};
 
 use super::common::{PluginSettings, config_integer, require_methods};
 use crate::contract::error::Result;
 use crate::serve::plugin::call::MethodTimeLimit;
 use crate::serve::plugin::{Around, Host, Plugin, Refusal, Updated};
+use crate::serve::settings::{Invalid, Schema};
+use crate::serve::supervisor::children::Children;
 
 /// The largest allowed timeout, in milliseconds. Equals the maximum duration of a call.
 const MAX_TIMEOUT_MS: u64 = 24 * 60 * 60 * 1000;

@@ -2,8 +2,6 @@
 
 use std::borrow::Cow;
 
-use crate::serve::supervisor::children::Children;
-use nebula_config::Schema;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use tracing::field::{Empty, debug, display};
@@ -12,6 +10,8 @@ use tracing::{Instrument as _, Span};
 use super::common::{PluginSettings, outcome, reason};
 use crate::contract::error::Result;
 use crate::serve::plugin::{Around, Ended, Finished, Host, Inbound, Plugin, Refusal, Updated};
+use crate::serve::settings::Schema;
+use crate::serve::supervisor::children::Children;
 
 /// Runs each call in a `tracing` span named `call`, with the target `nebula::call`. Everything that
 /// the method logs is inside the span, on any thread.

@@ -20,6 +20,7 @@ pub(crate) mod replica_count;
 pub(crate) mod running;
 pub(crate) mod served;
 pub(crate) mod serving_node;
+pub(crate) mod settings;
 pub(crate) mod slot;
 mod span;
 pub(crate) mod stream_stop;

@@ -26,7 +26,7 @@ use super::admission::sequencer::Ticket;
 use super::failure::Failure;
 use super::input::ErasedHandlerFuture;
 use super::plugin::Refusal;
-use super::plugin::chain::{AfterHooksGuard, begin_with_plugins};
+use super::plugin::chain::{AfterHooksGuard, CallPayload, begin_with_plugins};
 use super::served::ServedService;
 use super::span::ServerSpan;
 use crate::contract::context::trace::{needs_server_span, new_span};
@@ -128,7 +128,7 @@ fn poll_with_plugins(
             served,
             method_index,
             cx(),
-            (&mut *values, local_start.is_some()),
+            CallPayload { values, is_local: local_start.is_some() },
         )?;
         poll_execution(&mut execution, values, task)
     };
@@ -250,7 +250,8 @@ impl UnstartedCall {
         }
 
         if !served.chain().has_no_call_hooks() {
-            return begin_with_plugins(execution, &served, method_index, cx, (values, local));
+            let payload = CallPayload { values, is_local: local };
+            return begin_with_plugins(execution, &served, method_index, cx, payload);
         }
 
         let handler = served.dispatch().start_handler(method_index, cx, values)?;

@@ -10,13 +10,9 @@ use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 use macula::Reach;
-use nebula_config::{
-    ConfigCell, ConfigChange, ConfigError, Schema, SectionDefinitions, SectionId, read_layers,
-};
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 
 use super::NodeBuilder;
 use super::config_values::{
@@ -27,9 +23,10 @@ use crate::bootstrap::declared_files::read_count;
 use crate::cluster::Topology;
 use crate::cluster::routing::Routing;
 use crate::contract::error::Result;
+use crate::serve::settings::{ConfigError, Sources};
 
 /// Settings from a file or the environment. An absent setting keeps the value set in code.
-#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 struct SettingOverrides {
     #[serde(deserialize_with = "tag_list")]
@@ -74,7 +71,7 @@ struct SettingOverrides {
 }
 
 /// The fields of [`Limits`](crate::Limits).
-#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 struct LimitOverrides {
     max_body: Option<usize>,
@@ -93,7 +90,7 @@ struct LimitOverrides {
 }
 
 /// The name of a [`Reach`].
-#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+#[derive(Deserialize)]
 #[serde(rename_all = "lowercase")]
 enum ReachName {
     Auto,
@@ -175,13 +172,7 @@ fn read_overrides(
     prefix: Option<&str>,
     variables: impl IntoIterator<Item = (OsString, OsString)>,
 ) -> Result<SettingOverrides, ConfigError> {
-    // `nebula_config` models a configuration as sections. All settings of a node are in one.
-    let schema = Schema::new(SettingOverrides::default()).section(&SectionId::Service)?;
-    let mut changes =
-        vec![ConfigChange::Sections(SectionDefinitions::from([(SectionId::Service, schema)]))];
-    changes.extend(read_layers(file, prefix, variables)?);
-    let overrides = ConfigCell::new(changes)?.get::<SettingOverrides>(&SectionId::Service);
-    Ok(overrides.map(Arc::unwrap_or_clone).unwrap_or_default())
+    Sources::read(file, prefix, variables)?.deserialize()
 }
 
 impl NodeSettings {

@@ -6,13 +6,12 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use serde::de::value::SeqAccessDeserializer;
-use serde::{Deserialize, Deserializer, Serialize, de};
+use serde::{Deserialize, Deserializer, de};
 
 use super::settings::has_line_break;
 
 /// A list of strings, written as an array or as one comma- or whitespace-separated string, like
 /// `MACULA_SEEDS`.
-#[derive(Clone, Debug, Serialize)]
 pub(super) struct StringList(pub(super) Vec<String>);
 
 impl<'de> Deserialize<'de> for StringList {
@@ -51,7 +50,7 @@ pub(super) fn tag_list<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<Option<StringList>, D::Error> {
     let split = |text: &str| {
-        let items = text.trim().strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
+        let items = text.trim().strip_circumfix('[', ']');
         split_words(items.filter(|items| !items.contains(['[', ']'])).unwrap_or(text))
     };
     deserializer.deserialize_any(StringListVisitor(split)).map(|tags| Some(StringList(tags)))
@@ -114,7 +113,6 @@ impl de::Visitor<'_> for AddrTextVisitor {
 }
 
 /// A duration, written as in attributes: `500ms`, `2s`, `5m`, `1h`.
-#[derive(Clone, Copy, Debug, Serialize)]
 pub(super) struct HumanDuration(pub(super) Duration);
 
 impl<'de> Deserialize<'de> for HumanDuration {

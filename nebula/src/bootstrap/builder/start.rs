@@ -54,7 +54,6 @@ use crate::node::{Node, SharedNodeState};
 use crate::serve::dispatch::{Dispatch, Serve as _};
 use crate::serve::instance::{Service, ServiceError};
 use crate::serve::plugin::host::Extensions;
-use crate::serve::registry::Registry;
 use crate::serve::remote::exported::{ExportOptions, export};
 use crate::serve::replica_count::ReplicaCount;
 use crate::serve::served::ServedService;
@@ -338,7 +337,6 @@ impl NodeBuilder {
                 calling_node,
                 server,
                 is_client_only,
-                registry: Registry::default(),
                 extensions: Extensions::default(),
                 features,
                 history,

@@ -317,7 +317,6 @@ impl<'n> Shutdown<'n> {
 
         calling_node.stopped.store(true, Ordering::SeqCst);
         calling_node.refresh_task.abort();
-        self.node.shared.registry.clear();
         self.node.shared.extensions.clear();
         server.events.close();
         server.service_changed();

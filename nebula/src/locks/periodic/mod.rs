@@ -243,7 +243,7 @@ where
     R: Future<Output: Outcome>,
 {
     // The closure itself may panic too, not only its future.
-    let run = AssertUnwindSafe(async { job(token).await.into_end() }).catch_unwind();
+    let run = AssertUnwindSafe(async { job(token).await.into_result() }).catch_unwind();
     run.await.unwrap_or_else(|panic| Err(describe_panic(&*panic)))
 }
 

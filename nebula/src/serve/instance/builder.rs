@@ -12,7 +12,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use macula::sync::Mutex;
-use nebula_config::{Patch, Schema};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -21,6 +20,7 @@ use crate::serve::dispatch::{Dispatch, Serve};
 use crate::serve::plugin::erased::ErasedPlugin;
 use crate::serve::plugin::{Host, Plugin};
 use crate::serve::served::ServedService;
+use crate::serve::settings::{Patch, Schema};
 
 /// A service that has not started yet: an implementation and its settings.
 ///
@@ -298,8 +298,7 @@ impl Service {
         self
     }
 
-    /// Adds a plugin. Unless the plugins declare an order, they run in the order added: the first
-    /// is the outermost.
+    /// Adds a plugin. Plugins run in the order added: the first is the outermost, and starts last.
     pub fn plugin(mut self, plugin: impl Plugin) -> Self {
         self.plugins.push(Arc::new(plugin));
         self
@@ -313,7 +312,7 @@ impl Service {
         self.schema(Schema::new(defaults))
     }
 
-    /// Sets the configuration by a [`Schema`], which can add validation and a custom merge.
+    /// Sets the configuration by a [`Schema`], which can add validation.
     pub fn schema(mut self, schema: Schema) -> Self {
         self.config = Some(schema);
         self

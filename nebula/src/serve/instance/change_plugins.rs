@@ -1,23 +1,16 @@
 //! Adds, removes, replaces and restarts plugins of a running service. Each operation is planned,
 //! checked and applied in one step, or changes nothing.
 //!
-//! `ServiceHandle` runs each operation in a task, under the service's change lock. `add`, `remove`
-//! and `replace` only edit the list of *requested* plugins, and `set_plugins` applies that list.
-//! An *entry* is an installed plugin, either requested or a dependency. To *retire* an entry is to
-//! wait for its calls and then stop it. The *requester* is the handler, if any, that awaits the
-//! operation.
+//! `ServiceHandle` runs each operation in a task, under the service's change lock. An *entry* is an
+//! installed plugin. To *retire* an entry is to wait for its calls and then stop it. The
+//! *requester* is the handler, if any, that awaits the operation.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
-use crate::serve::supervisor::lifecycle::LifecycleError;
-use crate::serve::supervisor::lifecycle::managed::FailureReporter;
 use futures_util::FutureExt as _;
 use futures_util::future::join;
-use nebula_config::{
-    ConfigChange, LayerValues, Patch, SectionDefinition, SectionDefinitions, SectionId,
-};
 use nebula_util::discard::Discard as _;
 use tokio::sync::OwnedMutexGuard;
 
@@ -25,36 +18,24 @@ use super::installed_plugin::InstalledPlugin;
 use super::retire::{Requester, Retirement};
 use super::{Instance, PluginSet, ServiceError};
 use crate::serve::plugin::erased::{ErasedPlugin, HostedPlugin};
-use crate::serve::plugin::order::resolve;
-use crate::serve::plugin::{Hooks, KEYED_PLUGIN};
+use crate::serve::plugin::{Hooks, KEYED_PLUGIN, MAX_PLUGINS};
+use crate::serve::settings::{ConfigChange, Patch, SectionId};
+use crate::serve::supervisor::lifecycle::managed::FailureReporter;
+use crate::serve::supervisor::lifecycle::{LifecycleError, Meanwhile};
 
 /// The timeout of each hook in an operation, except start hooks.
 pub(super) const HOOK_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// A change of one plugin. With both `added` and `removed`, it is a replacement.
+struct PluginChange {
+    name: Arc<str>,
+    added: Option<Arc<dyn ErasedPlugin>>,
+    /// The values for the section of the added plugin.
+    config: Option<Patch>,
+    removed: Option<Arc<InstalledPlugin>>,
+}
+
 impl Instance {
-    /// Returns the configuration sections of these plugins. If `is_installed` accepts a plugin, its
-    /// section is copied from `known`.
-    pub(super) fn sections(
-        plugins: &[Arc<dyn ErasedPlugin>],
-        known: &SectionDefinitions,
-        is_installed: impl Fn(&Arc<dyn ErasedPlugin>) -> bool,
-    ) -> Result<SectionDefinitions, ServiceError> {
-        let mut sections = SectionDefinitions::new();
-        if let Some(section) = known.get(&SectionId::Service) {
-            sections.insert(SectionId::Service, section.clone());
-        }
-
-        for plugin in plugins {
-            let section_id = SectionId::Plugin(plugin.name().into());
-            let section: Option<SectionDefinition> = match known.get(&section_id) {
-                Some(section) if is_installed(plugin) => Some(section.clone()),
-                _ => plugin.config().map(|schema| schema.section(&section_id)).transpose()?,
-            };
-            sections.extend(section.map(|section| (section_id, section)));
-        }
-        Ok(sections)
-    }
-
     /// Adds a plugin. Returns false if a plugin of this name exists.
     pub(super) async fn add(
         self: Arc<Self>,
@@ -64,127 +45,76 @@ impl Instance {
     ) -> Result<bool, ServiceError> {
         let name: Arc<str> = plugin.name().into();
         let change_guard = self.lock_changes().await?;
-        let PluginSet { mut requested, entries, .. } = self.plugin_set.lock().clone();
+        let entries = self.entries();
         if entries.iter().any(|entry| *entry.name() == name) {
             return Ok(false);
         }
-        requested.push(plugin);
-        let patch = config.map(|config| (name, config));
-        self.set_plugins(change_guard, requested, patch, requester).await?;
+        if entries.len() == MAX_PLUGINS {
+            return Err(ServiceError::TooManyPlugins(MAX_PLUGINS + 1));
+        }
+
+        let change = PluginChange { name, added: Some(plugin), config, removed: None };
+        self.change_plugin(change_guard, change, requester).await?;
         Ok(true)
     }
 
-    /// Removes a plugin that no other plugin needs.
-    pub(super) async fn remove(
-        self: Arc<Self>,
-        name: String,
-        requester: Requester,
-    ) -> Result<(), ServiceError> {
-        let change_guard = self.lock_changes().await?;
-        let PluginSet { mut requested, entries, .. } = self.plugin_set.lock().clone();
-        let removed = &find_entry(&entries, &name)?.hosted.plugin;
-        self.check_not_keyed(&name)?;
-        check_not_needed(&entries, removed, None)?;
-        requested.retain(|plugin| !Arc::ptr_eq(plugin, removed));
-        self.set_plugins(change_guard, requested, None, requester).await
-    }
-
-    /// Without the plugin that hosts its actors, a keyed service would answer no call.
-    fn check_not_keyed(&self, plugin: &str) -> Result<(), ServiceError> {
-        if plugin == KEYED_PLUGIN && self.core().info().is_keyed() {
-            return Err(ServiceError::Needed {
-                name: plugin.to_owned(),
-                by: self.name.to_string(),
-            });
-        }
-        Ok(())
-    }
-
-    /// Replaces the plugin of the same name.
+    /// Removes the plugin of this name, and puts `added` in its place.
     pub(super) async fn replace(
         self: Arc<Self>,
-        plugin: Arc<dyn ErasedPlugin>,
+        name: Arc<str>,
+        added: Option<Arc<dyn ErasedPlugin>>,
         requester: Requester,
     ) -> Result<(), ServiceError> {
         let change_guard = self.lock_changes().await?;
-        let PluginSet { mut requested, entries, .. } = self.plugin_set.lock().clone();
-        let removed = &find_entry(&entries, &plugin.name())?.hosted.plugin;
-        self.check_not_keyed(&plugin.name())?;
-        check_not_needed(&entries, removed, Some(&plugin))?;
-        match requested.iter_mut().find(|requested| Arc::ptr_eq(requested, removed)) {
-            Some(slot) => *slot = plugin,
-            // The old plugin was only a dependency; the new one is requested explicitly.
-            None => requested.push(plugin),
+        let removed = Some(Arc::clone(find_entry(&self.entries(), &name)?));
+        // Without the plugin that hosts its actors, a keyed service would answer no call.
+        if *name == *KEYED_PLUGIN && self.core().info().is_keyed() {
+            return Err(ServiceError::Needed { name: name.to_string(), by: self.name.to_string() });
         }
-        self.set_plugins(change_guard, requested, None, requester).await
+
+        let change = PluginChange { name, added, config: None, removed };
+        self.change_plugin(change_guard, change, requester).await
     }
 
-    /// Replaces the plugins of the service with the `requested` ones and their dependencies.
-    /// Plugins that are already installed are kept. New plugins are started before calls pass
-    /// through them; removed plugins are retired once no new call passes through them.
-    ///
-    /// `patch` is the name of an added plugin, with values for its configuration section.
-    async fn set_plugins(
+    /// Applies a change. The added plugin is started before calls pass through it, and the removed
+    /// one is retired once no new call passes through it.
+    async fn change_plugin(
         self: &Arc<Self>,
         change_guard: OwnedMutexGuard<()>,
-        requested: Vec<Arc<dyn ErasedPlugin>>,
-        patch: Option<(Arc<str>, Patch)>,
+        change: PluginChange,
         requester: Requester,
     ) -> Result<(), ServiceError> {
-        // Resolve the dependencies, and validate the configuration. Nothing changes yet.
-        let PluginSet { entries: previous, reporter, .. } = self.plugin_set.lock().clone();
-        let installed: Vec<_> =
-            previous.iter().map(|entry| Arc::clone(&entry.hosted.plugin)).collect();
-        let plugins = resolve(&requested, &installed)?;
-        let installed_entry = |plugin: &Arc<dyn ErasedPlugin>| {
-            previous.iter().find(|entry| Arc::ptr_eq(&entry.hosted.plugin, plugin)).cloned()
-        };
-
-        let known = self.config.sections();
-        let sections =
-            Self::sections(&plugins, &known, |plugin| installed_entry(plugin).is_some())?;
-        let mut changes = vec![ConfigChange::Sections(sections)];
-        if let Some((plugin, patch)) = patch {
-            changes.push(ConfigChange::Layer(LayerValues::plugin(&plugin, patch)?));
-        }
+        // Validate the configuration. Nothing changes yet.
+        let PluginChange { name, added, config, removed } = change;
+        let section_id = SectionId::Plugin(Arc::clone(&name));
+        let schema = added.as_ref().and_then(|plugin| plugin.config());
+        let mut changes = vec![ConfigChange::Schema(section_id.clone(), schema)];
+        changes.extend(config.map(|patch| ConfigChange::Plugin(section_id, patch)));
         let plan = self.config.plan(changes)?;
 
-        let entries: Vec<Arc<InstalledPlugin>> = plugins
-            .iter()
-            .map(|plugin| installed_entry(plugin).unwrap_or_else(|| self.new_entry(plugin)))
-            .collect();
-        let obsolete: Vec<_> = previous
-            .iter()
-            .filter(|entry| !entries.iter().any(|other| Arc::ptr_eq(other, entry)))
-            .cloned()
-            .collect();
+        let new = Vec::from_iter(added.map(|plugin| self.new_entry(&plugin)));
+        let obsolete = Vec::from_iter(removed);
+        let PluginSet { mut entries, reporter, .. } = self.plugin_set.lock().clone();
+        let index = entries.iter().position(|entry| *entry.name() == name).unwrap_or(entries.len());
+        entries.splice(index..index + obsolete.len(), new.iter().cloned());
 
-        // Removed plugins keep reading their old configuration until they have stopped.
-        let cancel_removal = || obsolete.iter().for_each(|entry| entry.hosted.host.unpin_config());
+        // A removed plugin keeps reading its old configuration until it has stopped.
         obsolete.iter().for_each(|entry| entry.hosted.host.pin_config());
-        let committed = self.config.commit(plan).inspect_err(|_| cancel_removal())?;
+        self.config.commit(&plan);
 
-        // Start only the new plugins. If an existing plugin is down, it has failed and will be
-        // restarted with the service.
-        let is_new =
-            |entry: &&Arc<InstalledPlugin>| !previous.iter().any(|known| Arc::ptr_eq(known, entry));
-        let new: Vec<_> = entries.iter().filter(is_new).cloned().collect();
-        // Without a reporter the service is not started, and its next start includes them.
-        if let Some(reporter) = reporter {
-            for entry in new.iter().rev() {
-                if let Err(message) = self.start_plugin(entry, &reporter).await {
-                    self.stop_plugins(&new, HOOK_TIMEOUT).await;
-                    self.config.roll_back(committed)?;
-                    cancel_removal();
-                    return Err(ServiceError::Plugin { name: entry.name().to_string(), message });
-                }
-            }
+        // Without a reporter the service is not started, and its next start includes the plugin.
+        if let (Some(entry), Some(reporter)) = (new.first(), reporter)
+            && let Err(message) = self.start_plugin(entry, &reporter).await
+        {
+            self.stop_plugins(&new, HOOK_TIMEOUT).await;
+            self.config.roll_back(&plan);
+            obsolete.iter().for_each(|entry| entry.hosted.host.unpin_config());
+            return Err(ServiceError::Plugin { name: name.to_string(), message });
         }
 
         // Nothing can fail from here on. Switch new calls to the new plugins.
         {
             let mut plugin_set = self.plugin_set.lock();
-            plugin_set.requested = requested;
             plugin_set.entries = entries.clone();
             plugin_set.retiring = obsolete.clone();
         }
@@ -269,7 +199,9 @@ impl Instance {
     /// change lock: the lifecycle task may need the lock first.
     async fn recheck_readiness(&self) {
         let needs_readiness_check = self.needs_readiness_check.swap(false, SeqCst);
-        self.lifecycle().refresh(needs_readiness_check).await.discard("the service has stopped");
+        let meanwhile =
+            if needs_readiness_check { Meanwhile::NotReady } else { Meanwhile::Unchanged };
+        self.lifecycle().refresh(meanwhile).await.discard("the service has stopped");
     }
 
     /// Checks readiness again if there are plugins whose readiness is unknown.
@@ -295,27 +227,4 @@ fn find_entry<'c>(
         let known = entries.iter().map(|entry| entry.name().to_string()).collect();
         ServiceError::UnknownPlugin { name: name.to_owned(), known }
     })
-}
-
-/// Returns an error if another plugin depends on `removed`, unless `replacement` or a remaining
-/// plugin has the same type.
-fn check_not_needed(
-    entries: &[Arc<InstalledPlugin>],
-    removed: &Arc<dyn ErasedPlugin>,
-    replacement: Option<&Arc<dyn ErasedPlugin>>,
-) -> Result<(), ServiceError> {
-    let others = entries.iter().map(|entry| &entry.hosted.plugin);
-    let mut others = others.filter(|other| !Arc::ptr_eq(other, removed));
-    if others.clone().chain(replacement).any(|other| other.plugin_type() == removed.plugin_type()) {
-        return Ok(());
-    }
-
-    match others.find(|other| other.order().requires(removed.plugin_type())) {
-        None => Ok(()),
-        Some(other) => {
-            let name = removed.name().into_owned();
-            let by = other.name().into_owned();
-            Err(ServiceError::Needed { name, by })
-        }
-    }
 }

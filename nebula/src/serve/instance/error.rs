@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
+use crate::serve::settings::ConfigError;
 use crate::serve::supervisor::lifecycle::LifecycleError;
-use nebula_config::ConfigError;
 
 use crate::contract::error::Error;
 use crate::contract::info::BadServiceName;
-use crate::serve::plugin::OrderError;
+use crate::serve::plugin::MAX_PLUGINS;
 
 /// An error starting or changing a service. Nothing has changed, unless the variant documents
 /// otherwise.
@@ -17,9 +17,12 @@ pub enum ServiceError {
     /// The configuration is invalid.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// The plugins cannot be ordered.
-    #[error(transparent)]
-    Order(#[from] OrderError),
+    /// Two plugins have the same name.
+    #[error("duplicate plugin name `{0}`; rename one of the plugins")]
+    DuplicatePlugin(String),
+    /// There are more than 64 plugins.
+    #[error("a service must have at most {MAX_PLUGINS} plugins, got {0}")]
+    TooManyPlugins(usize),
     /// The service did not reach the requested state.
     #[error(transparent)]
     Lifecycle(#[from] LifecycleError),
@@ -66,12 +69,12 @@ pub enum ServiceError {
         /// The plugins of the service, outermost first.
         known: Vec<String>,
     },
-    /// Another plugin needs this one and must be removed first.
+    /// The plugin hosts the actors of a keyed service, so it cannot be removed or replaced.
     #[error("plugin `{name}` is required by `{by}`; remove `{by}` first")]
     Needed {
         /// The plugin.
         name: String,
-        /// The plugin that needs it.
+        /// The service that needs it.
         by: String,
     },
     /// A plugin or the service panicked during construction or in a metadata method. Nothing has
@@ -109,6 +112,16 @@ pub enum ServiceError {
 impl From<ServiceError> for Error {
     fn from(error: ServiceError) -> Self {
         Self::new(error)
+    }
+}
+
+impl From<ConfigError> for Error {
+    fn from(mut error: ConfigError) -> Self {
+        let converted = Self::from_display(&error);
+        match error.source.take() {
+            Some(source) => converted.caused_by(source),
+            None => converted.caused_by(error),
+        }
     }
 }
 

@@ -4,21 +4,20 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::serve::supervisor::lifecycle::{
-    DesiredState, LifecycleError, NotReady, ServiceState, ServiceStatus,
-};
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
-use nebula_config::{Patch, SectionId, Watched};
 use nebula_util::panics::panic_message;
 use tokio::sync::watch;
-use toml::Table;
 
 use super::retire::Requester;
 use super::{Instance, ServiceError};
 use crate::serve::discovery::ServiceInstance;
 use crate::serve::plugin::Plugin;
 use crate::serve::plugin::host::Extensions;
+use crate::serve::settings::{Patch, SectionId, Watched};
+use crate::serve::supervisor::lifecycle::{
+    DesiredState, LifecycleError, NotReady, ServiceState, ServiceStatus,
+};
 
 /// A handle to a service on a node of this process, to inspect and change it at run time. Clones
 /// refer to the same service. Dropping all handles does not stop the service.
@@ -103,11 +102,6 @@ impl ServiceHandle {
         self.instance.status_cell.running()
     }
 
-    /// Returns the requested state. Costs one atomic load.
-    pub fn admin(&self) -> DesiredState {
-        self.instance.status_cell.admin()
-    }
-
     /// Returns whether the service accepts calls: it is running, is not draining, and all plugins
     /// are ready. Takes no lock.
     pub fn accepts_calls(&self) -> bool {
@@ -129,19 +123,8 @@ impl ServiceHandle {
         self.instance.lifecycle().readiness().await
     }
 
-    /// Requests another state, with a reason, and waits until it is reached. The active state is
-    /// reached when the service runs and the readiness hooks of its plugins have returned. It then
-    /// accepts calls, unless a plugin is not ready.
-    ///
-    /// # Errors
-    ///
-    /// The service failed, another request superseded this one, or the service has been stopped
-    /// permanently.
-    ///
-    /// # Cancel safety
-    ///
-    /// A change that has begun completes even if the future is dropped.
-    pub async fn set_admin(
+    /// Requests another state, with a reason, and waits until it is reached.
+    pub(crate) async fn set_admin(
         &self,
         admin: DesiredState,
         reason: impl Into<Arc<str>>,
@@ -152,9 +135,13 @@ impl ServiceHandle {
     /// Activates the service, so that it accepts calls. A paused service resumes without restarting
     /// its plugins or tasks. A failed service is restarted immediately.
     ///
+    /// Returns when the service runs and the readiness hooks of its plugins have returned. It then
+    /// accepts calls, unless a plugin is not ready.
+    ///
     /// # Errors
     ///
-    /// As [`set_admin`](Self::set_admin).
+    /// The service failed, another request superseded this one, or the service has been stopped
+    /// permanently.
     ///
     /// # Cancel safety
     ///
@@ -168,7 +155,7 @@ impl ServiceHandle {
     ///
     /// # Errors
     ///
-    /// As [`set_admin`](Self::set_admin). A failed service does not become paused, but it is not
+    /// As [`activate`](Self::activate). A failed service does not become paused, but it is not
     /// restarted until it is activated.
     ///
     /// # Cancel safety
@@ -182,7 +169,7 @@ impl ServiceHandle {
     ///
     /// # Errors
     ///
-    /// As [`set_admin`](Self::set_admin).
+    /// As [`activate`](Self::activate).
     ///
     /// # Cancel safety
     ///
@@ -262,12 +249,6 @@ impl ServiceHandle {
         self.instance.config.watch(&SectionId::Service)
     }
 
-    /// Returns the current configuration as a table, without the sections of the plugins. It may
-    /// contain secrets.
-    pub fn config_table(&self) -> Option<Table> {
-        self.instance.config.table(&SectionId::Service)
-    }
-
     /// Returns the configuration of a plugin, if it has this type.
     pub fn plugin_config<C: Send + Sync + 'static>(&self, plugin: &str) -> Option<Arc<C>> {
         self.instance.config.get(&SectionId::Plugin(plugin.into()))
@@ -279,12 +260,11 @@ impl ServiceHandle {
     /// Tables are merged, so a patch that omits an entry of a map does not remove it. To remove an
     /// entry that this method has added, call [`reset_config`](Self::reset_config) and set the other
     /// values again. An entry of any other layer can only be overridden. For a collection that must
-    /// shrink at run time, such as API keys, use an array, which a patch replaces as a whole, or a
-    /// [custom merge](crate::config::Schema::merged).
+    /// shrink at run time, such as API keys, use an array, which a patch replaces as a whole.
     ///
     /// # Errors
     ///
-    /// The values are invalid or for an unknown plugin, or a plugin rejects them. Calls and watchers
+    /// A key is unknown, a value is invalid, or a plugin rejects the values. Calls and watchers
     /// have then not seen them, unless [`ServiceError::Plugin`] reports a rollback. If that restarts
     /// further plugins, it waits for their calls again, for up to another grace period.
     ///
@@ -314,7 +294,7 @@ impl ServiceHandle {
         self.instance.entries().iter().map(|entry| entry.name().to_string()).collect()
     }
 
-    /// Adds a plugin and its dependencies. Returns `false`, keeping the existing plugin, if one
+    /// Adds a plugin as the innermost one. Returns `false`, keeping the existing plugin, if one
     /// with this name exists. The plugin is started and its readiness is checked before calls pass
     /// through it.
     ///
@@ -351,21 +331,21 @@ impl ServiceHandle {
             .await
     }
 
-    /// Removes a plugin, and any dependencies that are no longer needed. New calls bypass the
-    /// plugin, and it is [retired](Self#retiring-a-plugin). Configuration values that were set for it by
+    /// Removes a plugin. New calls bypass it, and it is
+    /// [retired](Self#retiring-a-plugin). Configuration values that were set for it by
     /// [`reconfigure`](Self::reconfigure), or when it was added, are discarded. Values from other
     /// configuration layers apply again if the plugin is re-added.
     ///
     /// # Errors
     ///
-    /// There is no plugin of this name, or another plugin needs it. Nothing has changed.
+    /// There is no plugin of this name. Nothing has changed.
     ///
     /// # Cancel safety
     ///
     /// A change that has begun completes even if the future is dropped.
     pub async fn remove_plugin(&self, name: impl Into<String>) -> Result<(), ServiceError> {
-        let name = name.into();
-        self.spawn_change(|instance, requester| instance.remove(name, requester)).await
+        let name = name.into().into();
+        self.spawn_change(|instance, requester| instance.replace(name, None, requester)).await
     }
 
     /// Replaces the plugin of the same name. The new plugin is started before the old one is
@@ -377,14 +357,17 @@ impl ServiceHandle {
     ///
     /// # Errors
     ///
-    /// There is no plugin of this name, another plugin needs the old one and the new one has a
-    /// different type, or the new plugin is rejected. Nothing has changed.
+    /// There is no plugin of this name, or the new plugin is rejected. Nothing has changed.
     ///
     /// # Cancel safety
     ///
     /// A change that has begun completes even if the future is dropped.
     pub async fn replace_plugin(&self, plugin: impl Plugin) -> Result<(), ServiceError> {
-        self.spawn_change(|instance, requester| instance.replace(Arc::new(plugin), requester)).await
+        // `name` may panic, so it runs in the task.
+        self.spawn_change(|instance, requester| async move {
+            instance.replace(plugin.name().into(), Some(Arc::new(plugin)), requester).await
+        })
+        .await
     }
 
     /// Restarts one plugin with its children, and nothing else.

@@ -5,8 +5,6 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
-use crate::serve::supervisor::children::ChildrenHandle;
-use crate::serve::supervisor::lifecycle::managed::{FailureReporter, HookScope};
 use macula::sync::Mutex;
 use tokio::sync::Notify;
 
@@ -14,6 +12,8 @@ use super::readiness::ReadyState;
 use crate::serve::plugin::Hooks;
 use crate::serve::plugin::erased::HostedPlugin;
 use crate::serve::plugin::in_flight::CallsInFlight;
+use crate::serve::supervisor::children::ChildrenHandle;
+use crate::serve::supervisor::lifecycle::managed::{FailureReporter, HookScope};
 
 /// A plugin of one service, which can be started and stopped.
 pub(super) struct InstalledPlugin {

@@ -4,21 +4,17 @@
 //! lifecycle task then starts the plugins, and opens and advertises the service. `launch` returns
 //! without waiting for that task, while `start` and `adopt` wait for it.
 
+use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::time::SystemTime;
 
-use crate::serve::supervisor::lifecycle::managed::StatusCell;
-use crate::serve::supervisor::lifecycle::{
-    DesiredState, HookRunner, LifecycleError, LifecycleHandle, ServiceStatus,
-};
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use macula::sync::Mutex;
 use macula::text::Safe;
 use macula::trust::access::Permission;
-use nebula_config::{ConfigCell, ConfigChange, LayerValues, SectionId, read_layers};
 use nebula_util::discard::Discard as _;
 use nebula_util::panics::panic_message;
 use tokio::runtime::Handle;
@@ -26,11 +22,17 @@ use tokio::runtime::Handle;
 use super::builder::{ImplementationSource, Service};
 use super::{Instance, PluginSet, ServiceError, ServiceHandle};
 use crate::cluster::is_version;
+use crate::contract::info::ServiceInfo;
 use crate::serve::discovery::ServiceInstance;
-use crate::serve::plugin::order::resolve;
+use crate::serve::plugin::MAX_PLUGINS;
 use crate::serve::remote::exported::{ExportOptions, export};
 use crate::serve::served::ServedService;
 use crate::serve::serving_node::ServingNode;
+use crate::serve::settings::{ConfigCell, ConfigChange, SectionId, Sources};
+use crate::serve::supervisor::lifecycle::managed::StatusCell;
+use crate::serve::supervisor::lifecycle::{
+    DesiredState, HookRunner, LifecycleError, LifecycleHandle, ServiceStatus,
+};
 
 impl Service {
     /// Launches the service, and waits until it has started. A service that fails to start is
@@ -79,86 +81,19 @@ impl Service {
         launched.unwrap_or_else(|panic| Err(ServiceError::Panicked(panic_message(panic))))
     }
 
-    fn install(self, node: &Arc<ServingNode>) -> Result<ServiceHandle, ServiceError> {
-        // Validate the builder's settings.
+    fn install(mut self, node: &Arc<ServingNode>) -> Result<ServiceHandle, ServiceError> {
         let info = self.info()?;
-        if let Some(setting) = self.keyed_only_setting {
-            return Err(ServiceError::NotKeyed(setting));
-        }
-        if let Some(key) = &self.fairness_header {
-            let invalid = |reason| ServiceError::InvalidFairnessHeader { key: key.clone(), reason };
-            if info.is_keyed() {
-                return Err(invalid("actors shed load per key; remove `fair_by_header`".into()));
-            }
-            // The trial insertion checks that the key is a valid header name.
-            macula::rpc::Headers::new().insert(key, "").map_err(|err| invalid(err.to_string()))?;
-        }
+        self.check(info, node)?;
+        let config = self.load_config()?;
 
-        // Check that this node may provide the service.
-        let Self { source, version, class, metadata, plugins: requested, .. } = self;
+        // An early return releases the name.
         let name: Arc<str> = info.service_name().into();
-        info.check_provider(node.live.is_proxied()).map_err(ServiceError::Record)?;
-        let needed = Permission::to_serve(&name, |key| metadata.get(key).map(String::as_str));
-        if let Some(needed) = needed.filter(|_| info.is_global()) {
-            let authorized = node.mesh.authorize(node.mesh.id(), needed);
-            authorized.map_err(|denial| ServiceError::Denied(denial.to_string().into()))?;
-        }
-
-        // Order the plugins, and load the configuration. No plugin is installed yet.
-        let plugins = resolve(&requested, &[])?;
-        let mut sections = Instance::sections(&plugins, &Default::default(), |_| false)?;
-        if let Some(schema) = self.config {
-            sections.insert(SectionId::Service, schema.section(&SectionId::Service)?);
-        }
-
-        let mut changes = vec![ConfigChange::Sections(sections)];
-        let file = self.file.as_deref();
-        let prefix = self.env_prefix.as_deref();
-        changes.extend(read_layers(file, prefix, std::env::vars_os())?);
-        if let Some(patch) = self.patch {
-            changes.push(ConfigChange::Layer(LayerValues::start(patch)?));
-        }
-        let config = ConfigCell::new(changes)?;
-
-        let now = SystemTime::now();
-        let service = Arc::clone(&name);
-        let changes = node.changes.clone();
-        let events = Arc::clone(&node.events);
-        let status_cell = Arc::new(StatusCell::new(ServiceStatus::fresh(now), move |old, new| {
-            changes.send_replace(());
-            events.send(&service, old, new);
-        }));
-
-        // Reserve the name, and create the instance. An early return releases the name.
         let reservation = node.reserve(&name)?;
-        let started = recorded_start(node, &name).unwrap_or_else(|| unix_millis(now));
-        let version = version.as_deref().or(info.version_text()).unwrap_or_default().to_owned();
-        let defaults =
-            ServiceInstance::from_contract(info, node.mesh.id(), node.mesh.name(), started);
-        let instance = Arc::new(Instance {
-            name: Arc::clone(&name),
-            instance_info: ServiceInstance { version, class, metadata, ..defaults },
-            node: Arc::downgrade(node),
-            global: info.is_global(),
-            slot: node.slots.slot(&name),
-            config,
-            extensions: Arc::default(),
-            status_cell: Arc::clone(&status_cell),
-            lifecycle: OnceLock::new(),
-            core: OnceLock::new(),
-            plugin_set: Mutex::new(PluginSet::default()),
-            start_timeout: self.start_timeout,
-            change_lock: Arc::default(),
-            waiting_handlers: Mutex::default(),
-            removed: AtomicBool::new(false),
-            needs_readiness_check: AtomicBool::new(false),
-            is_withdrawal_pending: Mutex::new(false),
-            resync: Mutex::default(),
-        });
+        let instance = self.new_instance(info, config, node);
 
         // Create the implementation. A factory reads its configuration from the instance.
-        let already_served = matches!(source, ImplementationSource::Served(_));
-        let core = match source {
+        let already_served = matches!(self.source, ImplementationSource::Served(_));
+        let core = match self.source {
             ImplementationSource::Value(service) => ServedService::named(service, info),
             ImplementationSource::Served(served) => served,
             ImplementationSource::Factory(factory) => {
@@ -167,20 +102,12 @@ impl Service {
             }
         };
 
-        let ServiceInstance { version, class, metadata, .. } = &instance.instance_info;
-        if !version.is_empty() && !is_version(version) {
-            tracing::warn!(
-                target: "nebula::service::instance::launch",
-                service = %name, version = %Safe(version),
-                "service version does not have three numbers like `1.4.0`; clients that \
-                 require a version will not call this service"
-            );
-        }
+        let ServiceInstance { version, class, metadata, started, .. } = &instance.instance_info;
+        warn_of_unusual_version(&name, version);
         core.set_version(version);
 
-        let entries: Vec<_> = plugins.iter().map(|plugin| instance.new_entry(plugin)).collect();
-        *instance.plugin_set.lock() =
-            PluginSet { requested, entries: entries.clone(), ..PluginSet::default() };
+        let entries = Vec::from_iter(self.plugins.iter().map(|plugin| instance.new_entry(plugin)));
+        instance.plugin_set.lock().entries = entries.clone();
         instance.core.set(Arc::clone(&core)).discard("set only here");
 
         // A new service stays closed and unadvertised until its lifecycle activates it. An adopted
@@ -192,7 +119,7 @@ impl Service {
                     version,
                     class,
                     metadata,
-                    started,
+                    started: unix_millis(*started),
                     advertised: false,
                     is_open_to_leaves: self.is_open_to_leaves,
                     // The standbys of a singleton are not missing from a multicast call.
@@ -221,7 +148,8 @@ impl Service {
 
         // Register the service with the node, and only then let its lifecycle run.
         let initial = if self.paused { DesiredState::Paused } else { DesiredState::Active };
-        let hooks = HookRunner { name, cell: status_cell, managed: instance.clone(), grace };
+        let cell = Arc::clone(&instance.status_cell);
+        let hooks = HookRunner { name, cell, managed: instance.clone(), grace };
         let lifecycle = instance.lifecycle.get_or_init(|| LifecycleHandle::new(hooks, initial));
 
         let handle = ServiceHandle { instance: Arc::clone(&instance) };
@@ -231,6 +159,113 @@ impl Service {
         }
         lifecycle.begin();
         Ok(handle)
+    }
+
+    /// Validates the builder's settings.
+    fn check(&self, info: &'static ServiceInfo, node: &ServingNode) -> Result<(), ServiceError> {
+        if let Some(setting) = self.keyed_only_setting {
+            return Err(ServiceError::NotKeyed(setting));
+        }
+        if let Some(key) = &self.fairness_header {
+            let invalid = |reason| ServiceError::InvalidFairnessHeader { key: key.clone(), reason };
+            if info.is_keyed() {
+                return Err(invalid("actors shed load per key; remove `fair_by_header`".into()));
+            }
+            // The trial insertion checks that the key is a valid header name.
+            macula::rpc::Headers::new()
+                .insert(key, "")
+                .map_err(|error| invalid(error.to_string()))?;
+        }
+
+        // Check that this node may provide the service.
+        info.check_provider(node.live.is_proxied()).map_err(ServiceError::Record)?;
+        let needed = Permission::to_serve(info.service_name(), |key| {
+            self.metadata.get(key).map(String::as_str)
+        });
+        if let Some(needed) = needed.filter(|_| info.is_global()) {
+            let authorized = node.mesh.authorize(node.mesh.id(), needed);
+            authorized.map_err(|denial| ServiceError::Denied(denial.to_string().into()))?;
+        }
+
+        if self.plugins.len() > MAX_PLUGINS {
+            return Err(ServiceError::TooManyPlugins(self.plugins.len()));
+        }
+        let mut names = BTreeSet::new();
+        match self.plugins.iter().find(|plugin| !names.insert(plugin.name())) {
+            Some(plugin) => Err(ServiceError::DuplicatePlugin(plugin.name().into_owned())),
+            None => Ok(()),
+        }
+    }
+
+    /// Reads, merges and validates the configuration of the service and its plugins.
+    fn load_config(&mut self) -> Result<ConfigCell, ServiceError> {
+        let mut changes = vec![ConfigChange::Schema(SectionId::Service, self.config.take())];
+        for plugin in &self.plugins {
+            let section_id = SectionId::Plugin(plugin.name().into());
+            changes.push(ConfigChange::Schema(section_id, plugin.config()));
+        }
+
+        let prefix = self.env_prefix.as_deref();
+        let sources = Sources::read(self.file.as_deref(), prefix, std::env::vars_os())?;
+        changes.push(ConfigChange::Sources(Box::new(sources)));
+        changes.extend(self.patch.take().map(ConfigChange::Start));
+        Ok(ConfigCell::new(changes)?)
+    }
+
+    fn new_instance(
+        &self,
+        info: &'static ServiceInfo,
+        config: ConfigCell,
+        node: &Arc<ServingNode>,
+    ) -> Arc<Instance> {
+        let name: Arc<str> = info.service_name().into();
+        let now = SystemTime::now();
+        let service = Arc::clone(&name);
+        let changes = node.changes.clone();
+        let events = Arc::clone(&node.events);
+        let status_cell = Arc::new(StatusCell::new(ServiceStatus::fresh(now), move |old, new| {
+            changes.send_replace(());
+            events.send(&service, old, new);
+        }));
+
+        let started = recorded_start(node, &name).unwrap_or_else(|| unix_millis(now));
+        let version =
+            self.version.as_deref().or(info.version_text()).unwrap_or_default().to_owned();
+        let defaults =
+            ServiceInstance::from_contract(info, node.mesh.id(), node.mesh.name(), started);
+        let class = self.class.clone();
+        let metadata = self.metadata.clone();
+        Arc::new(Instance {
+            name: Arc::clone(&name),
+            instance_info: ServiceInstance { version, class, metadata, ..defaults },
+            node: Arc::downgrade(node),
+            global: info.is_global(),
+            slot: node.slots.slot(&name),
+            config,
+            extensions: Arc::default(),
+            status_cell,
+            lifecycle: OnceLock::new(),
+            core: OnceLock::new(),
+            plugin_set: Mutex::new(PluginSet::default()),
+            start_timeout: self.start_timeout,
+            change_lock: Arc::default(),
+            waiting_handlers: Mutex::default(),
+            removed: AtomicBool::new(false),
+            needs_readiness_check: AtomicBool::new(false),
+            is_withdrawal_pending: Mutex::new(false),
+            resync: Mutex::default(),
+        })
+    }
+}
+
+fn warn_of_unusual_version(name: &str, version: &str) {
+    if !version.is_empty() && !is_version(version) {
+        tracing::warn!(
+            target: "nebula::service::instance::launch",
+            service = %name, version = %Safe(version),
+            "service version does not have three numbers like `1.4.0`; clients that \
+             require a version will not call this service"
+        );
     }
 }
 

@@ -4,7 +4,7 @@
 //! to the plugin chain and to call admission appear atomic to callers. In-flight calls keep the
 //! plugins they started with.
 //!
-//! An `Instance` has two drivers. Its *lifecycle*, a state machine of `nebula_supervisor`, starts,
+//! An `Instance` has two drivers. Its *lifecycle*, a state machine of the supervisor, starts,
 //! advertises, withdraws and stops it through the trait `ManagedService`. Its `ServiceHandle`s
 //! change its plugins and configuration. The *change lock* serializes those changes with each
 //! other, and with the start and stop of the plugins. Calls bypass the `Instance`: they find the
@@ -36,17 +36,12 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use crate::serve::supervisor::lifecycle::managed::{
-    FailureCause, FailureReporter, HookScope, ManagedService, NotReady, StatusCell,
-};
-use crate::serve::supervisor::lifecycle::{LifecycleHandle, ServiceStatus};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use macula::sync::Mutex;
-use nebula_config::{ConfigCell, SectionId};
 
 use super::plugin::chain::PluginChain;
-use super::plugin::erased::{ErasedPlugin, HostedPlugin};
+use super::plugin::erased::HostedPlugin;
 use super::plugin::host::Extensions;
 use super::plugin::{Hooks, Host, ServiceForPlugins};
 use super::served::ServedService;
@@ -54,6 +49,11 @@ use super::serving_node::ServingNode;
 use super::slot::ServiceSlot;
 use crate::contract::info::{ServiceInfo, is_internal_service};
 use crate::serve::discovery::ServiceInstance;
+use crate::serve::settings::{ConfigCell, SectionId};
+use crate::serve::supervisor::lifecycle::managed::{
+    FailureCause, FailureReporter, HookScope, Load, ManagedService, NotReady, StatusCell,
+};
+use crate::serve::supervisor::lifecycle::{LifecycleHandle, ServiceStatus};
 pub use builder::Service;
 pub use error::ServiceError;
 pub use handle::ServiceHandle;
@@ -98,9 +98,7 @@ pub(crate) struct Instance {
 /// The plugins of a service.
 #[derive(Clone, Default)]
 struct PluginSet {
-    /// The plugins that were added explicitly.
-    requested: Vec<Arc<dyn ErasedPlugin>>,
-    /// All plugins, including dependencies, outermost first.
+    /// All plugins, outermost first.
     entries: Vec<Arc<InstalledPlugin>>,
     /// The plugins that have left the chain, but have not stopped yet.
     retiring: Vec<Arc<InstalledPlugin>>,
@@ -148,7 +146,7 @@ impl Instance {
     fn unregister(&self) {
         self.slot.clear();
         self.resync.lock().take();
-        self.config.end();
+        self.config.close();
         // The extensions are dropped before another service can use the name.
         self.extensions.clear();
         self.core().release_owner();
@@ -165,7 +163,7 @@ impl Instance {
     fn abandon(&self) {
         self.removed.store(true, SeqCst);
         self.core().close();
-        self.config.end();
+        self.config.close();
         let PluginSet { entries, retiring, .. } = self.plugin_set.lock().clone();
         entries.iter().chain(&retiring).for_each(|entry| entry.abandon());
     }
@@ -370,10 +368,9 @@ impl ManagedService for Instance {
         .boxed()
     }
 
-    /// Returns the numbers of running and of queued calls.
-    fn load(&self) -> (usize, usize) {
+    fn load(&self) -> Load {
         let queued = self.core().queued();
-        (self.core().load().saturating_sub(queued), queued)
+        Load { running: self.core().load().saturating_sub(queued), queued }
     }
 }
 

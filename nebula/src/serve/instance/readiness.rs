@@ -7,7 +7,6 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use crate::serve::supervisor::lifecycle::NotReady;
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, join_all};
 use macula::IncidentKind;
@@ -17,6 +16,7 @@ use super::Instance;
 use super::installed_plugin::InstalledPlugin;
 use crate::serve::plugin::Hooks;
 use crate::serve::plugin::erased::HostedPlugin;
+use crate::serve::supervisor::lifecycle::NotReady;
 
 /// After this time, a check has failed.
 const READY_HOOK_TIMEOUT: Duration = Duration::from_secs(30);

@@ -8,8 +8,8 @@
 
 use std::sync::Arc;
 
+use crate::serve::settings::{ConfigChange, ConfigPlan, Patch, SectionId};
 use crate::serve::supervisor::lifecycle::managed::{FailureReporter, SERVICE};
-use nebula_config::{ConfigChange, LayerValues, Patch, SectionId};
 
 use super::change_plugins::HOOK_TIMEOUT;
 use super::error::ROLLED_BACK;
@@ -47,11 +47,7 @@ impl Instance {
         patch: Option<Patch>,
     ) -> Result<(), ServiceError> {
         let change_guard = self.lock_changes().await?;
-        let change = match patch {
-            Some(patch) => ConfigChange::Layer(LayerValues::runtime(patch)?),
-            None => ConfigChange::Reset,
-        };
-
+        let change = patch.map_or(ConfigChange::Reset, ConfigChange::Update);
         let result = self.apply_config(change).await;
         drop(change_guard);
         self.recheck_readiness_if_needed().await;
@@ -63,13 +59,13 @@ impl Instance {
         let plan = self.config.plan(vec![change])?;
         let Some(reporter) = self.plugin_set.lock().reporter.clone() else {
             // The plugins are not started. They read the new configuration when they start.
-            self.config.commit(plan)?;
+            self.config.commit(&plan);
             return Ok(());
         };
 
         // Propose. The first rejection undoes the change for the plugins that have accepted it.
         let mut updates = Vec::new();
-        for entry in self.affected_plugins(plan.changed()) {
+        for entry in self.affected_plugins(&plan) {
             match plan.preview(self.propose(&entry)).await {
                 Ok(progress) => updates.push(Update { entry, progress }),
                 Err(message) => {
@@ -77,7 +73,8 @@ impl Instance {
                     end_proposals(&updates);
                     self.revert(&updates, &reporter).await?;
                     let has_applied = !with_progress(&updates, Progress::Applied).is_empty();
-                    return Err(rejection(&entry, message, has_applied));
+                    let note = if has_applied { ROLLED_BACK } else { "" };
+                    return Err(rejection(&entry, message + note));
                 }
             }
         }
@@ -85,16 +82,16 @@ impl Instance {
         // Commit, once the calls of the plugins that restart have drained.
         let restarts = with_progress(&updates, Progress::AwaitsRestart);
         let restart_guard = self.begin_restart(&restarts, &reporter).await;
-        let committed = self.config.commit(plan)?;
+        self.config.commit(&plan);
         end_proposals(&updates);
 
         // Restart. After a failure, the plugins that were stopped restart with the previous
         // configuration.
         if let Err((entry, message)) = self.restart_updated(&mut updates, &reporter).await {
-            self.config.roll_back(committed)?;
+            self.config.roll_back(&plan);
             self.revert(&updates, &reporter).await?;
             restart_guard.resume();
-            return Err(rejection(&entry, message, true));
+            return Err(rejection(&entry, message + ROLLED_BACK));
         }
 
         for entry in with_progress(&updates, Progress::Deferred) {
@@ -104,11 +101,11 @@ impl Instance {
         Ok(())
     }
 
-    /// The plugins that must be notified if these sections change, the innermost first.
-    fn affected_plugins(&self, changed: &[SectionId]) -> Vec<Arc<InstalledPlugin>> {
+    /// The plugins that must be notified of this plan, the innermost first.
+    fn affected_plugins(&self, plan: &ConfigPlan) -> Vec<Arc<InstalledPlugin>> {
         let is_affected = |entry: &Arc<InstalledPlugin>| {
             let section_id = SectionId::Plugin(Arc::clone(entry.name()));
-            entry.is_started() && entry.has(Hooks::UPDATED) && changed.contains(&section_id)
+            entry.is_started() && entry.has(Hooks::UPDATED) && plan.changes(&section_id)
         };
         self.entries().into_iter().rev().filter(is_affected).collect()
     }
@@ -200,11 +197,7 @@ fn end_proposals(updates: &[Update]) {
     updates.iter().for_each(|update| update.entry.hosted.host.unpin_config());
 }
 
-/// The error of a change that `entry` has rejected. It says whether the change had any effect.
-fn rejection(entry: &InstalledPlugin, mut message: String, had_effect: bool) -> ServiceError {
-    if had_effect {
-        message.push_str(ROLLED_BACK);
-    }
+fn rejection(entry: &InstalledPlugin, message: String) -> ServiceError {
     ServiceError::Plugin { name: entry.name().to_string(), message }
 }
 

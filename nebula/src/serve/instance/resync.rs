@@ -49,12 +49,9 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::serve::supervisor::lifecycle::NotReady;
-use crate::serve::supervisor::lifecycle::managed::{RESYNCHRONIZING, SERVICE};
 use futures_util::FutureExt as _;
 use macula::directory::standing::ResyncPhase;
 use macula::{IncidentKind, Mesh};
-use nebula_config::SectionId;
 use nebula_util::backoff::Backoff;
 use nebula_util::discard::Discard as _;
 use tokio::task::JoinSet;
@@ -66,6 +63,9 @@ use crate::cluster::logic::contact::DETECTION_SKEW;
 use crate::serve::admission::freshness::{Freshness, Progress};
 use crate::serve::plugin::Hooks;
 use crate::serve::plugin::erased::HostedPlugin;
+use crate::serve::settings::SectionId;
+use crate::serve::supervisor::lifecycle::managed::{RESYNCHRONIZING, SERVICE};
+use crate::serve::supervisor::lifecycle::{Meanwhile, NotReady};
 
 /// The time in which a peer that has answered a ping lists this node and sees that it is loading.
 const SETTLE_TIME: Duration = Duration::from_secs(1);
@@ -149,7 +149,7 @@ impl Instance {
             _ = progress.wait_for(is_decided).map(drop) => {}
             _ = statuses.wait_for(|status| !status.accepts_calls()).map(drop) => {}
         }
-        self.lifecycle().refresh(false).await.discard("the service has stopped");
+        self.lifecycle().refresh(Meanwhile::Unchanged).await.discard("the service has stopped");
     }
 
     /// Announces the current phase in the node's record, if it has changed.
@@ -219,7 +219,7 @@ impl Instance {
         };
 
         // The readiness check now fails. That withdraws the service, and so stops its streams.
-        self.lifecycle().refresh(false).await.discard("the service has stopped");
+        self.lifecycle().refresh(Meanwhile::Unchanged).await.discard("the service has stopped");
 
         // Join before loading. If the other providers first saw this node when it already serves,
         // they would have a doubt and resynchronize.
@@ -254,7 +254,7 @@ impl Instance {
         }
         report(Ok(()));
         self.publish_phase(mesh);
-        self.lifecycle().refresh(false).await.discard("the service has stopped");
+        self.lifecycle().refresh(Meanwhile::Unchanged).await.discard("the service has stopped");
         std::future::pending().await
     }
 

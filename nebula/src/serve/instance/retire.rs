@@ -12,9 +12,6 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use crate::serve::supervisor::lifecycle::{
-    LifecycleError, NotReady, ServiceState, poll_drain_hooks,
-};
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, join_all};
 use tokio::time::{Instant, sleep};
@@ -24,6 +21,9 @@ use super::installed_plugin::InstalledPlugin;
 use crate::contract::context::{OuterCall, current_service};
 use crate::serve::plugin::Hooks;
 use crate::serve::plugin::erased::HostedPlugin;
+use crate::serve::supervisor::lifecycle::{
+    LifecycleError, NotReady, ServiceState, poll_drain_hooks,
+};
 
 /// A retirement polls the counters, so that a call does not pay for a notification.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);

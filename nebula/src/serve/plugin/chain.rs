@@ -124,8 +124,15 @@ impl fmt::Debug for PluginChain {
     }
 }
 
+/// The arguments and the reply of a call.
+pub(crate) struct CallPayload<'a> {
+    pub(crate) values: &'a mut dyn TypedPayload,
+    /// Whether the caller is in this process.
+    pub(crate) is_local: bool,
+}
+
 /// Runs the `before` hooks of a call. If no plugin answers or rejects the call, this starts the
-/// `around` hooks, or the handler if there are none. If a plugin rejects the call of a `local`
+/// `around` hooks, or the handler if there are none. If a plugin rejects the call of a local
 /// caller, the original arguments are restored, since the caller may retry on another node.
 ///
 /// The future to poll is stored in `execution`, which stays `None` if a `before` hook has answered.
@@ -135,7 +142,7 @@ pub(crate) fn begin_with_plugins(
     served: &Arc<ServedService>,
     method_index: u16,
     mut cx: Context,
-    (values, local): (&mut dyn TypedPayload, bool),
+    payload: CallPayload<'_>,
 ) -> Result<(), Box<Failure>> {
     let chain = served.chain();
     let info = served.info();
@@ -152,10 +159,11 @@ pub(crate) fn begin_with_plugins(
     if !is_admitted {
         chain.exit(method);
         let current = current_chain(served).ok_or(RpcError::Draining)?;
-        return begin_with_plugins(execution, &current, method_index, cx, (values, local));
+        return begin_with_plugins(execution, &current, method_index, cx, payload);
     }
 
-    let may_retry_elsewhere = local && info.is_global();
+    let CallPayload { values, is_local } = payload;
+    let may_retry_elsewhere = is_local && info.is_global();
     let mut progress = HookProgress::new(may_retry_elsewhere);
     let has_after_hooks = !chain.after.is_empty();
     let started_at = has_after_hooks.then(Instant::now);

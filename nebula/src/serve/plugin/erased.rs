@@ -1,37 +1,31 @@
 //! Type-erased plugins.
 
-use std::any::TypeId;
 use std::borrow::Cow;
 use std::fmt;
 use std::panic::AssertUnwindSafe;
 use std::pin::Pin;
 use std::sync::Arc;
 
-use crate::serve::supervisor::children::Children;
-use crate::serve::supervisor::lifecycle::ServiceStatus;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use nebula_config::Schema;
 
 use super::around::{AroundCall, AroundHandler};
-use super::{Around, Finished, Hooks, Host, Inbound, Order, Plugin, Refusal, Updated};
+use super::{Around, Finished, Hooks, Host, Inbound, Plugin, Refusal, Updated};
+use crate::contract::error;
 use crate::serve::input::ErasedHandlerFuture;
+use crate::serve::settings::Schema;
+use crate::serve::supervisor::children::Children;
+use crate::serve::supervisor::lifecycle::ServiceStatus;
 
 /// The object-safe form of [`Plugin`].
 pub(crate) trait ErasedPlugin: Send + Sync + 'static {
-    /// The type of the plugin.
-    fn plugin_type(&self) -> TypeId;
     fn hooks(&self) -> Hooks;
     fn name(&self) -> Cow<'static, str>;
-    fn order(&self) -> Order;
     fn config(&self) -> Option<Schema>;
-    fn start<'a>(
-        &'a self,
-        host: &'a Host,
-    ) -> BoxFuture<'a, crate::contract::error::Result<Children>>;
-    fn stop<'a>(&'a self, host: &'a Host) -> BoxFuture<'a, crate::contract::error::Result<()>>;
+    fn start<'a>(&'a self, host: &'a Host) -> BoxFuture<'a, error::Result<Children>>;
+    fn stop<'a>(&'a self, host: &'a Host) -> BoxFuture<'a, error::Result<()>>;
     fn ready<'a>(&'a self, host: &'a Host) -> BoxFuture<'a, Result<(), String>>;
-    fn resync<'a>(&'a self, host: &'a Host) -> BoxFuture<'a, crate::contract::error::Result<()>>;
+    fn resync<'a>(&'a self, host: &'a Host) -> BoxFuture<'a, error::Result<()>>;
     fn drained<'a>(&'a self, host: &'a Host) -> BoxFuture<'a, Result<(), String>>;
     fn status_changed<'a>(
         &'a self,
@@ -39,10 +33,7 @@ pub(crate) trait ErasedPlugin: Send + Sync + 'static {
         old: &'a ServiceStatus,
         new: &'a ServiceStatus,
     ) -> BoxFuture<'a, ()>;
-    fn updated<'a>(
-        &'a self,
-        host: &'a Host,
-    ) -> BoxFuture<'a, crate::contract::error::Result<Updated>>;
+    fn updated<'a>(&'a self, host: &'a Host) -> BoxFuture<'a, error::Result<Updated>>;
     fn before(&self, call: &mut Inbound<'_>) -> Result<(), Refusal>;
     fn around<'a>(&'a self, call: Around<'a>) -> BoxFuture<'a, Result<(), Refusal>>;
     /// Runs [`Plugin::around`] as the outermost plugin of a call.
@@ -51,10 +42,6 @@ pub(crate) trait ErasedPlugin: Send + Sync + 'static {
 }
 
 impl<P: Plugin> ErasedPlugin for P {
-    fn plugin_type(&self) -> TypeId {
-        TypeId::of::<P>()
-    }
-
     fn hooks(&self) -> Hooks {
         P::HOOKS
     }
@@ -63,22 +50,15 @@ impl<P: Plugin> ErasedPlugin for P {
         Plugin::name(self)
     }
 
-    fn order(&self) -> Order {
-        Plugin::order(self)
-    }
-
     fn config(&self) -> Option<Schema> {
         Plugin::config(self)
     }
 
-    fn start<'a>(
-        &'a self,
-        host: &'a Host,
-    ) -> BoxFuture<'a, crate::contract::error::Result<Children>> {
+    fn start<'a>(&'a self, host: &'a Host) -> BoxFuture<'a, error::Result<Children>> {
         Plugin::start(self, host).boxed()
     }
 
-    fn stop<'a>(&'a self, host: &'a Host) -> BoxFuture<'a, crate::contract::error::Result<()>> {
+    fn stop<'a>(&'a self, host: &'a Host) -> BoxFuture<'a, error::Result<()>> {
         Plugin::stop(self, host).boxed()
     }
 
@@ -86,7 +66,7 @@ impl<P: Plugin> ErasedPlugin for P {
         Plugin::ready(self, host).boxed()
     }
 
-    fn resync<'a>(&'a self, host: &'a Host) -> BoxFuture<'a, crate::contract::error::Result<()>> {
+    fn resync<'a>(&'a self, host: &'a Host) -> BoxFuture<'a, error::Result<()>> {
         Plugin::resync(self, host).boxed()
     }
 
@@ -103,10 +83,7 @@ impl<P: Plugin> ErasedPlugin for P {
         Plugin::status_changed(self, host, old, new).boxed()
     }
 
-    fn updated<'a>(
-        &'a self,
-        host: &'a Host,
-    ) -> BoxFuture<'a, crate::contract::error::Result<Updated>> {
+    fn updated<'a>(&'a self, host: &'a Host) -> BoxFuture<'a, error::Result<Updated>> {
         Plugin::updated(self, host).boxed()
     }
 

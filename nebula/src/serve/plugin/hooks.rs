@@ -57,7 +57,7 @@ impl Hooks {
     }
 
     /// Whether this set contains all hooks of `other`.
-    pub const fn has(self, other: Self) -> bool {
+    pub(crate) const fn has(self, other: Self) -> bool {
         self.0 & other.0 == other.0
     }
 }

@@ -8,16 +8,16 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, Weak};
 
-use crate::serve::supervisor::lifecycle::ServiceStatus;
-use crate::serve::supervisor::lifecycle::managed::log_panic;
 use arc_swap::ArcSwapOption;
 use macula::identity::NodeId;
 use macula::sync::RwLock;
-use nebula_config::{AnyConfig, ConfigCell, SectionId, Watched};
 
 use crate::contract::context::current_service;
 use crate::contract::info::{MethodInfo, ServiceInfo};
 use crate::serve::registry::ErasedValue;
+use crate::serve::settings::{AnyConfig, ConfigCell, SectionId, Watched};
+use crate::serve::supervisor::lifecycle::ServiceStatus;
+use crate::serve::supervisor::lifecycle::managed::log_panic;
 
 /// The interface that a service instance exposes to its plugins.
 pub(crate) trait ServiceForPlugins: Send + Sync {
@@ -256,7 +256,7 @@ impl Extensions {
 
 impl fmt::Debug for Extensions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_list().entries(self.0.read().values().map(ErasedValue::type_name)).finish()
+        f.debug_list().entries(self.0.read().values().map(|value| value.type_name)).finish()
     }
 }
 

@@ -2,8 +2,10 @@
 //! extend a service without changing it.
 //!
 //! A plugin implements the hooks of [`Plugin`] that it needs; every hook is a no-op by default. The
-//! plugins of a service have an [order](Order), from the outermost to the innermost. The hooks of
-//! the service itself are the outermost. For each call, local or remote, all `before` hooks run
+//! plugins of a service are ordered as they were added, from the outermost to the innermost. The
+//! hooks of the service itself are the outermost.
+//!
+//! For each call, local or remote, all `before` hooks run
 //! first, from the outermost to the innermost. Then the `around` hooks run, nested in the same
 //! order, and then the method. When the call ends, for whatever reason, the `after` hooks run, from
 //! the innermost to the outermost.
@@ -51,14 +53,13 @@ pub(crate) mod erased;
 mod hooks;
 pub(crate) mod host;
 pub(crate) mod in_flight;
-pub(crate) mod order;
 pub(crate) mod refusal;
 
 use std::borrow::Cow;
 
+use crate::serve::settings::Schema;
 use crate::serve::supervisor::children::Children;
 use crate::serve::supervisor::lifecycle::ServiceStatus;
-use nebula_config::Schema;
 
 use crate::contract::error::Result;
 pub use around::Around;
@@ -66,8 +67,10 @@ pub use call::{Ended, Finished, Inbound, WrongType};
 pub use hooks::Hooks;
 pub use host::Host;
 pub(crate) use host::ServiceForPlugins;
-pub use order::{MAX_PLUGINS, Order, OrderError};
 pub use refusal::Refusal;
+
+/// The maximum number of plugins of a service.
+pub(crate) const MAX_PLUGINS: usize = 64;
 
 /// The name of the plugin that hosts the actors of a keyed service.
 pub(crate) const KEYED_PLUGIN: &str = "keyed";
@@ -83,11 +86,6 @@ pub trait Plugin: Send + Sync + 'static {
     /// its type.
     fn name(&self) -> Cow<'static, str> {
         type_name::<Self>().into()
-    }
-
-    /// The position of the plugin among the other plugins of the service.
-    fn order(&self) -> Order {
-        Order::new()
     }
 
     /// The schema of the plugin's configuration section, if it has one. The section is
@@ -120,7 +118,7 @@ pub trait Plugin: Send + Sync + 'static {
         None
     }
 
-    /// Starts the plugin, after the plugins that it depends on. The returned children are
+    /// Starts the plugin, after the plugins inside it. The returned children are
     /// supervised until the plugin stops.
     ///
     /// The timeout is 60 s, unless the service [overrides it](crate::Service::start_limit). On
@@ -135,7 +133,7 @@ pub trait Plugin: Send + Sync + 'static {
         async { Ok(Children::new()) }
     }
 
-    /// Stops the plugin, before the plugins that it depends on.
+    /// Stops the plugin, before the plugins inside it.
     ///
     /// Called once for each successful start: after the calls that pass through the plugin have
     /// finished and [`drained`](Self::drained) has succeeded, or else after the grace period. Only

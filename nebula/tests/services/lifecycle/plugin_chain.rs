@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use nebula::Service;
 use nebula::call::Executed;
-use nebula::plugin::{Around, Ended, Finished, Hooks, Inbound, Order, Plugin, Refusal};
+use nebula::plugin::{Around, Ended, Finished, Hooks, Inbound, Plugin, Refusal};
 use nebula::prelude::*;
 
 use crate::services::fixture::{Notes, Plain, Site, SumsClient, until};
@@ -276,62 +276,39 @@ async fn undeclared_hook_is_not_called() {
     assert_eq!(notes.take(), ["after"]);
 }
 
-/// ORD-5, ORD-6: a plugin's dependency is placed below it, whether or not the dependency was
-/// listed.
+/// Plugins keep the order in which they were added, also across a replacement.
 #[tokio::test(start_paused = true)]
-async fn required_plugins_are_added_below_and_cannot_be_removed_while_needed() {
-    #[derive(Default)]
-    struct Lower;
-    impl Plugin for Lower {
-        const HOOKS: Hooks = Hooks::NONE;
-    }
-    /// A plugin of another type, with any name.
-    struct Other(&'static str);
-    impl Plugin for Other {
+async fn plugins_keep_their_listed_order_and_are_unique_and_bounded() {
+    struct Named(String);
+    impl Plugin for Named {
         const HOOKS: Hooks = Hooks::NONE;
 
         fn name(&self) -> Cow<'static, str> {
-            self.0.into()
+            self.0.clone().into()
         }
     }
-    struct Upper;
-    impl Plugin for Upper {
-        const HOOKS: Hooks = Hooks::NONE;
+    let named = |number: usize| Named(format!("p{number}"));
+    let with = |numbers: &[usize]| {
+        numbers
+            .iter()
+            .map(|number| named(*number))
+            .fold(Service::new(Plain::new()), Service::plugin)
+    };
+    let node = Site::new().node("server").await;
+    let too_many = "a service must have at most 64 plugins, got 65";
+    let duplicate = node.serve(with(&[1, 2, 1])).await.unwrap_err();
+    assert_eq!(duplicate.to_string(), "duplicate plugin name `p1`; rename one of the plugins");
+    let error = node.serve(with(&Vec::from_iter(0..65))).await.unwrap_err();
+    assert_eq!(error.to_string(), too_many);
 
-        fn order(&self) -> Order {
-            Order::new().after::<Lower>()
-        }
-    }
-    let mut site = Site::new();
-    let node = site.node("server").await;
-    let service = node.serve(Service::new(Plain::new()).plugin(Upper)).await.unwrap();
-    assert_eq!(service.plugins(), ["Upper", "Lower"]);
-    let refused = service.remove_plugin("Lower").await.unwrap_err();
-    assert_eq!(refused.to_string(), "plugin `Lower` is required by `Upper`; remove `Upper` first");
-    let refused = service.replace_plugin(Other("Lower")).await.unwrap_err();
-    assert_eq!(refused.to_string(), "plugin `Lower` is required by `Upper`; remove `Upper` first");
-    service.replace_plugin(Lower).await.unwrap();
-    service.remove_plugin("Upper").await.unwrap();
-    assert_eq!(service.plugins(), ["Lower"], "`Lower` has since been added explicitly");
+    let service = node.serve(with(&[2, 0, 3])).await.unwrap();
+    service.add_plugin(named(1)).await.unwrap();
+    service.replace_plugin(named(2)).await.unwrap();
+    service.remove_plugin("p0").await.unwrap();
+    assert_eq!(service.plugins(), ["p2", "p3", "p1"]);
 
-    struct Strict;
-    impl Plugin for Strict {
-        const HOOKS: Hooks = Hooks::NONE;
-
-        fn order(&self) -> Order {
-            Order::new().after_listed::<Lower>()
-        }
+    for number in 4..=64 {
+        service.add_plugin(named(number)).await.unwrap();
     }
-    service.add_plugin(Strict).await.unwrap();
-    let refused =
-        [service.remove_plugin("Lower").await, service.replace_plugin(Other("Lower")).await];
-    for refused in refused.map(Result::unwrap_err) {
-        let said = "plugin `Lower` is required by `Strict`; remove `Strict` first";
-        assert_eq!(refused.to_string(), said);
-    }
-    service.remove_plugin("Strict").await.unwrap();
-    service.replace_plugin(Other("Lower")).await.unwrap();
-    service.add_plugin(Upper).await.unwrap_err();
-    service.remove_plugin("Lower").await.unwrap();
-    assert_eq!(service.plugins(), [""; 0]);
+    assert_eq!(service.add_plugin(named(65)).await.unwrap_err().to_string(), too_many);
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
 use std::time::Duration;
 
-use nebula::plugin::{Around, Hooks, Host, Inbound, Order, Plugin, Refusal};
+use nebula::plugin::{Around, Hooks, Host, Inbound, Plugin, Refusal};
 use nebula::prelude::*;
 use nebula::{Children, Service, ServiceError};
 
@@ -83,22 +83,10 @@ async fn rejected_plugin_operation_changes_nothing() {
             if self.0 == "panics" { panic!("oh") } else { Err(nebula::Error::msg("no disk")) }
         }
     }
-    struct Yin;
-    struct Yang;
-    impl Plugin for Yin {
-        fn order(&self) -> Order {
-            Order::new().after_listed::<Yang>()
-        }
-    }
-    impl Plugin for Yang {
-        fn order(&self) -> Order {
-            Order::new().after_optional::<Yin>()
-        }
-    }
     let mut site = Site::new();
     let node = site.node("server").await;
     let notes = Notes::default();
-    let service = Service::new(Plain::new()).plugin(Positive(notes.clone())).plugin(Yang);
+    let service = Service::new(Plain::new()).plugin(Positive(notes.clone()));
     let service = node.serve(service).await.unwrap();
     let client = SumsClient::new(&node);
     let before = service.plugins();
@@ -106,10 +94,8 @@ async fn rejected_plugin_operation_changes_nothing() {
     assert_eq!(failed, "plugin `fails` failed (nothing was changed): no disk");
     let panicked = service.add_plugin(Broken("panics")).await.unwrap_err().to_string();
     assert!(panicked.contains("panicked: oh"), "{panicked}");
-    let circle = service.add_plugin(Yin).await.unwrap_err().to_string();
-    assert!(circle.contains("plugin dependency cycle: Yang -> Yin -> Yang"), "{circle}");
     let absent = service.remove_plugin("Absent").await.unwrap_err().to_string();
-    assert_eq!(absent, "unknown plugin `Absent`; the service has `Positive`, `Yang`");
+    assert_eq!(absent, "unknown plugin `Absent`; the service has `Positive`");
     let absent = service.replace_plugin(Broken("x")).await.unwrap_err();
     assert_matches!(absent, ServiceError::UnknownPlugin { .. });
     assert!(service.restart_plugin("Absent").await.is_err());
@@ -221,11 +207,10 @@ async fn plugin_can_reject_calls_by_their_request_headers() {
     }
 }
 
-/// LC-27, LC-28, RT-5: plugins that are added together start bottom-up. Each can be restarted
+/// LC-27, LC-28, RT-5: plugins start bottom-up with their service. Each can be restarted
 /// individually. A failed stop hook does not prevent the other plugins from stopping.
 #[tokio::test(start_paused = true)]
 async fn one_of_two_plugins_can_be_restarted_alone() {
-    #[derive(Default)]
     struct Lower;
     struct Upper;
 
@@ -250,10 +235,6 @@ async fn one_of_two_plugins_can_be_restarted_alone() {
     impl Plugin for Upper {
         const HOOKS: Hooks = Hooks::START.and(Hooks::STOP);
 
-        fn order(&self) -> Order {
-            Order::new().after::<Lower>()
-        }
-
         async fn start(&self, host: &Host) -> nebula::Result<Children> {
             note(host, "upper starts");
             Ok(Children::new())
@@ -270,7 +251,8 @@ async fn one_of_two_plugins_can_be_restarted_alone() {
     let service = node.serve(Plain::new()).await.unwrap();
     let notes = service.extensions().get_or_insert_with(Notes::default);
     service.add_plugin(Upper).await.unwrap();
-    assert_eq!(notes.take(), ["lower starts", "upper starts"]);
+    service.add_plugin(Lower).await.unwrap();
+    assert_eq!(notes.take(), ["upper starts", "lower starts"]);
     service.restart_plugin("Lower").await.unwrap();
     assert_eq!(notes.take(), ["lower stops", "lower starts"]);
     service.restart_plugin("Upper").await.unwrap();

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::SeqCst};
 use std::time::Duration;
 
 use nebula::call::Executed;
-use nebula::plugin::{Hooks, Host, Order, Plugin};
+use nebula::plugin::{Hooks, Host, Plugin};
 use nebula::prelude::*;
 use nebula::server::{DesiredState, ServiceState, ServiceStatus};
 use nebula::{Children, Restart, Service, ServiceHandle};
@@ -16,11 +16,10 @@ use crate::services::fixture::{Notes, Plain, Site, SumsClient, until};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Records its hook calls. It is ordered after the plugins that it names.
+/// Records its hook calls.
 struct RecordingPlugin {
     name: &'static str,
     notes: Notes,
-    order: Order,
     fails: Arc<AtomicU32>,
     ready: Arc<AtomicBool>,
     busy: Arc<AtomicBool>,
@@ -31,7 +30,7 @@ impl RecordingPlugin {
     fn new(name: &'static str, notes: &Notes) -> Self {
         let (fails, ready, busy) =
             (Arc::default(), Arc::new(AtomicBool::new(true)), Arc::default());
-        Self { name, notes: notes.clone(), order: Order::new(), fails, ready, busy, child: false }
+        Self { name, notes: notes.clone(), fails, ready, busy, child: false }
     }
 
     fn note(&self, what: &str) {
@@ -45,10 +44,6 @@ impl Plugin for RecordingPlugin {
 
     fn name(&self) -> Cow<'static, str> {
         self.name.into()
-    }
-
-    fn order(&self) -> Order {
-        self.order.clone()
     }
 
     async fn start(&self, _: &Host) -> nebula::Result<Children> {

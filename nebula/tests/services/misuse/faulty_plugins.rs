@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use nebula::config::Schema;
-use nebula::plugin::{Hooks, Host, Inbound, Order, Plugin, Refusal, Updated};
+use nebula::plugin::{Hooks, Host, Inbound, Plugin, Refusal, Updated};
 use nebula::{Children, Restart, ServiceHandle};
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
@@ -78,9 +78,8 @@ pub(crate) struct Size {
     pub(crate) size: u32,
 }
 
-/// Kind 0 has a child task. Kind 1 has a configuration. Kind 2 depends on 0, which must already be
-/// present. Kind 3 depends on 4, which is added automatically and may not be ready. Kinds 5 and 6
-/// have a circular dependency. Kind 7 has the same name as 0.
+/// Kind 0 has a child task. Kind 1 has a configuration. Kind 4 may not be ready. Kind 7
+/// has the same name as 0.
 pub(crate) struct TestPlugin<const KIND: u8> {
     behavior: Behavior,
     starts: AtomicU32,
@@ -90,12 +89,6 @@ pub(crate) struct TestPlugin<const KIND: u8> {
 impl<const KIND: u8> TestPlugin<KIND> {
     pub(crate) fn new(behavior: Behavior) -> Self {
         Self { behavior, starts: AtomicU32::new(0), is_up: AtomicBool::new(false) }
-    }
-}
-
-impl<const KIND: u8> Default for TestPlugin<KIND> {
-    fn default() -> Self {
-        Self::new(Behavior::Normal)
     }
 }
 
@@ -128,16 +121,6 @@ impl<const KIND: u8> Plugin for TestPlugin<KIND> {
 
     fn name(&self) -> Cow<'static, str> {
         name(KIND).into()
-    }
-
-    fn order(&self) -> Order {
-        match KIND {
-            2 => Order::new().after_listed::<TestPlugin<0>>(),
-            3 => Order::new().after::<TestPlugin<4>>(),
-            5 => Order::new().after_optional::<TestPlugin<6>>(),
-            6 => Order::new().after_optional::<TestPlugin<5>>(),
-            _ => Order::new(),
-        }
     }
 
     fn config(&self) -> Option<Schema> {

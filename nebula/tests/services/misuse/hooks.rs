@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::SeqCst};
 use std::time::Duration;
 
 use nebula::config::Schema;
-use nebula::plugin::{Hooks, Host, Inbound, Order, Plugin, Refusal, Updated};
+use nebula::plugin::{Hooks, Host, Inbound, Plugin, Refusal, Updated};
 use nebula::server::{DesiredState, ServiceState, ServiceStatus};
 use nebula::{Children, Restart, Service, ServiceError};
 use serde::{Deserialize, Serialize};
@@ -25,7 +25,6 @@ enum Bad {
     HangsInStop,
     HangsInStatus,
     PanicsInName,
-    PanicsInOrder,
     PanicsInConfig,
     SlowToStart,
 }
@@ -48,11 +47,6 @@ impl Plugin for FaultyPlugin {
     fn name(&self) -> Cow<'static, str> {
         assert_ne!(self.bad, Bad::PanicsInName);
         self.name.into()
-    }
-
-    fn order(&self) -> Order {
-        assert_ne!(self.bad, Bad::PanicsInOrder);
-        Order::new()
     }
 
     fn config(&self) -> Option<Schema> {
@@ -115,46 +109,7 @@ async fn hanging_status_hook_does_not_block_other_status_hooks() {
     assert_eq!(notes.take(), ["lower starts", "upper starts", "lower hears"]);
 }
 
-/// Depends on another plugin, which is added automatically. Both are slow.
-struct Above(FaultyPlugin);
-
-#[derive(Default)]
-struct Below;
-
-static BELOW: AtomicU32 = AtomicU32::new(0);
-
-impl Plugin for Below {
-    const HOOKS: Hooks = Hooks::START.and(Hooks::STOP);
-
-    async fn start(&self, _: &Host) -> nebula::Result<Children> {
-        sleep(59 * SECOND).await;
-        BELOW.fetch_add(1, SeqCst);
-        Ok(Children::new())
-    }
-
-    async fn stop(&self, _: &Host) -> nebula::Result<()> {
-        BELOW.fetch_sub(1, SeqCst);
-        Ok(())
-    }
-}
-
-impl Plugin for Above {
-    const HOOKS: Hooks = FaultyPlugin::HOOKS;
-
-    fn order(&self) -> Order {
-        Order::new().after::<Below>()
-    }
-
-    async fn start(&self, host: &Host) -> nebula::Result<Children> {
-        self.0.start(host).await
-    }
-
-    async fn stop(&self, host: &Host) -> nebula::Result<()> {
-        self.0.stop(host).await
-    }
-}
-
-/// A stop during `add_plugin` waits for the new plugins and stops them too.
+/// A stop during `add_plugin` waits for the new plugin and stops it too.
 #[tokio::test(start_paused = true)]
 async fn deactivation_also_stops_plugins_that_are_still_being_added() {
     let node = Site::new().node("server").await;
@@ -163,9 +118,7 @@ async fn deactivation_also_stops_plugins_that_are_still_being_added() {
     let service = node.serve(service).await.unwrap();
     let adding = tokio::spawn({
         let (service, notes) = (service.clone(), notes.clone());
-        async move {
-            service.add_plugin(Above(FaultyPlugin::new("above", Bad::SlowToStart, &notes))).await
-        }
+        async move { service.add_plugin(FaultyPlugin::new("above", Bad::SlowToStart, &notes)).await }
     });
     sleep(SECOND).await;
     service.deactivate("rest").await.unwrap();
@@ -175,33 +128,17 @@ async fn deactivation_also_stops_plugins_that_are_still_being_added() {
     let count = |what: &str| seen.iter().filter(|note| *note == what).count();
     assert_eq!((count("first starts"), count("first stops")), (1, 1), "{seen:?}");
     assert_eq!(count("above starts"), count("above stops"), "{seen:?}");
-    assert_eq!(BELOW.load(SeqCst), 0);
 }
 
-/// Management operations do not panic, even if a plugin's `name`, `order` or `config` method
-/// panics.
+/// Management operations do not panic, even if a plugin's `name` or `config` method panics.
 #[tokio::test(start_paused = true)]
-async fn plugin_that_panics_in_name_order_or_config_is_rejected() {
-    #[derive(Debug)]
-    struct NoDefault;
-    impl Default for NoDefault {
-        fn default() -> Self {
-            panic!("there is no default")
-        }
-    }
-    impl Plugin for NoDefault {}
-    struct Needy;
-    impl Plugin for Needy {
-        fn order(&self) -> Order {
-            Order::new().after::<NoDefault>()
-        }
-    }
+async fn plugin_that_panics_in_name_or_config_is_rejected() {
     let node = Site::new().node("server").await;
     let notes = Notes::default();
     let service = Service::new(Plain::new()).plugin(FaultyPlugin::new("first", Bad::Never, &notes));
     let service = node.serve(service).await.unwrap();
     let client = SumsClient::new(&node);
-    for bad in [Bad::PanicsInName, Bad::PanicsInOrder, Bad::PanicsInConfig] {
+    for bad in [Bad::PanicsInName, Bad::PanicsInConfig] {
         let refused = service.add_plugin(FaultyPlugin::new("odd", bad, &notes)).await.unwrap_err();
         assert!(refused.to_string().contains("panicked"), "{bad:?}: {refused}");
         let refused =
@@ -210,9 +147,7 @@ async fn plugin_that_panics_in_name_order_or_config_is_rejected() {
         assert_eq!(service.plugins(), ["first"]);
         assert_eq!(client.add(1.0, 1.0).await.unwrap(), 2.0);
     }
-    let refused = service.add_plugin(Needy).await.unwrap_err();
-    assert!(refused.to_string().contains("there is no default"), "{refused}");
-    for bad in [Bad::PanicsInName, Bad::PanicsInOrder, Bad::PanicsInConfig] {
+    for bad in [Bad::PanicsInName, Bad::PanicsInConfig] {
         let other = Site::new().node("other").await;
         let made = Service::new(Plain::new()).plugin(FaultyPlugin::new("odd", bad, &notes));
         let refused = other.serve(made).await.unwrap_err();
@@ -302,7 +237,7 @@ async fn configuration_is_rolled_back_when_its_plugin_does_not_restart() {
     assert_matches!(failed, ServiceError::NotRestarted { .. }, "{failed}");
     sleep(SECOND / 10).await;
     assert_eq!(
-        (size(), service.running(), service.admin()),
+        (size(), service.running(), service.status().admin),
         (2, ServiceState::Failed, DesiredState::Active)
     );
     broken.store(false, SeqCst);

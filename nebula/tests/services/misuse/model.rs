@@ -60,10 +60,6 @@ pub(crate) enum OpResult {
     AlreadyExists,
     /// No plugin of this name exists.
     Unknown,
-    /// The plugin is required by another plugin.
-    Needed,
-    /// The order of the plugins is cyclic.
-    Cyclic,
     /// The configuration is invalid.
     InvalidConfig,
     /// A plugin fails to start, or rejects its configuration.
@@ -83,8 +79,6 @@ struct Item {
 
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct Model {
-    /// The plugins in the order in which they were added.
-    listed: Vec<Item>,
     /// The plugins in chain order.
     items: Vec<Item>,
     limit: Option<u32>,
@@ -102,7 +96,6 @@ pub(crate) struct Model {
 impl Model {
     pub(crate) fn running() -> Self {
         Self {
-            listed: Vec::new(),
             items: Vec::new(),
             limit: None,
             size: None,
@@ -228,10 +221,6 @@ impl Model {
                 return false;
             }
             item.started = true;
-            let (kind, started) = (item.kind, *item);
-            for listed in self.listed.iter_mut().filter(|listed| listed.kind == kind) {
-                *listed = started;
-            }
         }
         (self.up, self.failed) = (true, false);
         true
@@ -242,32 +231,25 @@ impl Model {
             return OpResult::AlreadyExists;
         }
         let mut next = self.clone();
-        next.listed.push(Item { kind, behavior, started: false });
+        next.items.push(Item { kind, behavior, started: false });
         if kind != 1 && size.is_some() {
-            return if next.resolve().is_some() { OpResult::Unknown } else { OpResult::Cyclic };
+            return OpResult::Unknown;
         }
         next.size = size.or(next.size);
         next.added = size.or(next.added);
         self.become_if(next)
     }
 
-    /// Returns the kind of the plugin with this name.
-    fn called(&self, called: &str) -> Option<u8> {
-        self.items.iter().map(|item| item.kind).find(|kind| name(*kind) == called)
-    }
-
-    fn is_needed(&self, kind: u8) -> bool {
-        kind == 0 && self.has(2) || kind == 4 && self.has(3)
+    fn position(&self, plugin: &str) -> Option<usize> {
+        self.items.iter().position(|item| name(item.kind) == plugin)
     }
 
     fn remove(&mut self, gone: &str) -> OpResult {
-        match self.called(gone) {
-            None => return OpResult::Unknown,
-            Some(kind) if self.is_needed(kind) => return OpResult::Needed,
-            Some(_) => {}
+        if self.position(gone).is_none() {
+            return OpResult::Unknown;
         }
         let mut next = self.clone();
-        next.listed.retain(|item| name(item.kind) != gone);
+        next.items.retain(|item| name(item.kind) != gone);
         if gone == "p1" {
             (next.size, next.added) = (None, None);
         }
@@ -275,23 +257,14 @@ impl Model {
     }
 
     fn replace(&mut self, kind: u8, behavior: Behavior) -> OpResult {
-        let new = Item { kind, behavior, started: false };
-        match self.called(name(kind)) {
-            None => return OpResult::Unknown,
-            Some(other) if other != kind && self.is_needed(other) => return OpResult::Needed,
-            Some(_) => {}
-        }
+        let Some(at) = self.position(name(kind)) else { return OpResult::Unknown };
         let mut next = self.clone();
-        match next.listed.iter_mut().find(|item| name(item.kind) == name(kind)) {
-            Some(place) => *place = new,
-            None => next.listed.push(new),
-        }
-        next.items.retain(|item| name(item.kind) != name(kind));
+        next.items[at] = Item { kind, behavior, started: false };
         self.become_if(next)
     }
 
     fn restart(&mut self, again: &str) -> OpResult {
-        let Some(at) = self.items.iter().position(|item| name(item.kind) == again) else {
+        let Some(at) = self.position(again) else {
             return OpResult::Unknown;
         };
         if self.up && !starts(&self.items[at], self.wanted()) {
@@ -333,8 +306,6 @@ impl Model {
     }
 
     fn become_if(&mut self, mut next: Self) -> OpResult {
-        let Some(items) = next.resolve() else { return OpResult::Cyclic };
-        next.items = items;
         let wanted = next.wanted();
         if next.has(1) && wanted.is_none() {
             return OpResult::InvalidConfig;
@@ -347,38 +318,8 @@ impl Model {
                 item.started = true;
             }
         }
-        for listed in &mut next.listed {
-            let item = next.items.iter().find(|item| item.kind == listed.kind);
-            *listed = item.copied().unwrap_or(*listed);
-        }
         *self = next;
         OpResult::Done
-    }
-
-    /// Returns the plugins in topological order, or `None` if there is a cycle.
-    fn resolve(&self) -> Option<Vec<Item>> {
-        let mut all = self.listed.clone();
-        let is_there = |all: &[Item], kind| all.iter().any(|item| item.kind == kind);
-        if is_there(&all, 2) && !is_there(&all, 0) {
-            return None;
-        }
-        if is_there(&all, 3) && !is_there(&all, 4) {
-            let known = self.items.iter().find(|item| item.kind == 4).copied();
-            all.push(known.unwrap_or(Item { kind: 4, behavior: Behavior::Normal, started: false }));
-        }
-        let mut sorted = Vec::new();
-        while !all.is_empty() {
-            let above = |below: u8| match below {
-                0 => 2,
-                4 => 3,
-                6 => 5,
-                5 => 6,
-                _ => u8::MAX,
-            };
-            let free = all.iter().position(|item| !is_there(&all, above(item.kind)))?;
-            sorted.push(all.remove(free));
-        }
-        Some(sorted)
     }
 }
 

@@ -8,7 +8,7 @@ use std::task::{Context, Waker};
 use std::time::Duration;
 
 use nebula::call::Executed;
-use nebula::config::{ConfigError, Invalid, Schema};
+use nebula::config::{Invalid, Schema};
 use nebula::prelude::*;
 use nebula::server::{LifecycleError, ServiceState};
 use nebula::{Service, ServiceError, ServiceHandle};
@@ -163,12 +163,10 @@ fn to_op_result(result: &Result<bool, ServiceError>) -> OpResult {
         Ok(true) => OpResult::Done,
         Ok(false) => OpResult::AlreadyExists,
         Err(ServiceError::Lifecycle(LifecycleError::Stopped)) => OpResult::Gone,
-        Err(
-            ServiceError::UnknownPlugin { .. }
-            | ServiceError::Config(ConfigError::UnknownPlugin { .. }),
-        ) => OpResult::Unknown,
-        Err(ServiceError::Needed { .. }) => OpResult::Needed,
-        Err(ServiceError::Order(_)) => OpResult::Cyclic,
+        Err(ServiceError::UnknownPlugin { .. }) => OpResult::Unknown,
+        Err(ServiceError::Config(error)) if error.to_string().starts_with("unknown plugin") => {
+            OpResult::Unknown
+        }
         Err(ServiceError::Config(_)) => OpResult::InvalidConfig,
         Err(ServiceError::Plugin { .. }) => OpResult::Rejected,
         Err(_) => OpResult::Failed,
@@ -384,7 +382,7 @@ impl Case<'_> {
     async fn is(&self, model: &Model) -> Result<(), TestCaseError> {
         let service = &self.service;
         prop_assert_eq!(service.running(), model.state());
-        prop_assert_eq!(service.admin(), model.admin);
+        prop_assert_eq!(service.status().admin, model.admin);
         let up: Vec<_> = {
             let seen = self.world.seen();
             prop_assert!(seen.up.values().all(|up| (0..=1).contains(up)), "{:?}", seen.up);

@@ -37,6 +37,17 @@ async fn authorize_plugin_applies_the_first_matching_rule() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn misspelled_key_of_the_rules_is_rejected() {
+    let both = Fixture::start(|service| service.plugin(Authorize::new().allow_tag("web"))).await;
+    let error = both.service.reconfigure("[plugins.access]\nrule = ['deny @caller']").await;
+    assert_eq!(
+        error.unwrap_err().to_string(),
+        "unknown key `plugins.access.rule` in a runtime update, line 2, did you mean `rules`? \
+         (keys: `rules`, `others`, `judge_this_node`)"
+    );
+}
+
+#[tokio::test(start_paused = true)]
 async fn authorize_rule_can_name_a_node_by_its_id() {
     let both = Fixture::start(|service| service.plugin(Authorize::new())).await;
     assert!(denied(&both.far).await.message().ends_with("`Sums/add`: no rule allows it"));
@@ -55,7 +66,8 @@ async fn authorize_rule_can_name_a_node_by_its_id() {
 
 #[tokio::test(start_paused = true)]
 async fn authorize_rules_apply_to_the_local_node_if_configured() {
-    let authorize = Authorize::new().judge_this_node().deny_name("server").allow_others();
+    let authorize =
+        Authorize::new().judge_this_node().rule(Rule::deny(Who::name("server"))).allow_others();
     let both = Fixture::start(|service| service.plugin(authorize)).await;
     assert!(denied(&both.near).await.message().ends_with("rule 1, `deny @server`"));
     assert_eq!(both.far.add(1.0, 2.0).await.unwrap(), 3.0);

@@ -6,7 +6,7 @@ use std::fmt;
 use std::sync::{Arc, Mutex, Once};
 use std::time::Duration;
 
-use nebula::plugins::{Authorize, Timeout, Tracing};
+use nebula::plugins::{Authorize, Rule, Timeout, Tracing, Who};
 use tracing::field::{Field, Visit};
 use tracing::span::{Attributes, Id, Record};
 use tracing::subscriber::Interest;
@@ -186,7 +186,7 @@ async fn tracing_plugin_reports_rejections_as_events_at_a_configurable_level() {
     test_support::isolate!();
     let recorded = RecordedFields::default();
     let _guard = recorded.listen();
-    let authorize = Authorize::new().deny_name("caller");
+    let authorize = Authorize::new().rule(Rule::deny(Who::name("caller")));
     let both = Fixture::start(|service| service.plugin(Tracing::new()).plugin(authorize)).await;
     both.far.add(1.0, 2.0).await.unwrap_err();
     let [event] = &recorded.take()[..] else { panic!("expected one event") };

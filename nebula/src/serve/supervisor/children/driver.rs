@@ -30,8 +30,7 @@ impl Children {
     ///
     /// `on_escalate` receives the reason if the restart limit is exceeded. Fails without starting
     /// any child if there are too many children.
-    #[doc(hidden)]
-    pub fn start(
+    pub(crate) fn start(
         self,
         plugin: impl Into<Arc<str>>,
         on_escalate: impl FnOnce(String) + Send + 'static,
@@ -69,7 +68,7 @@ impl Children {
 
 /// A handle to running children. Dropping it aborts them.
 #[derive(Debug)]
-pub struct ChildrenHandle {
+pub(crate) struct ChildrenHandle {
     stop: CancellationToken,
     /// Cancels all remaining children simultaneously.
     stop_all: CancellationToken,
@@ -81,7 +80,7 @@ impl ChildrenHandle {
     ///
     /// After `limit`, the remaining children are stopped concurrently and share one grace period.
     /// Dropping the future aborts the remaining children.
-    pub async fn stop(mut self, limit: Duration) {
+    pub(crate) async fn stop(mut self, limit: Duration) {
         self.stop.cancel();
         let Some(task) = &mut self.task else { return };
         if timeout(limit, &mut *task).await.is_err() {

@@ -69,36 +69,25 @@ pub enum Strategy {
 )]
 pub trait Outcome {
     /// Converts the error to a string.
-    #[doc(hidden)]
-    fn into_end(self) -> Result<(), String>;
+    fn into_result(self) -> Result<(), String>;
 }
 
 impl Outcome for () {
-    fn into_end(self) -> Result<(), String> {
+    fn into_result(self) -> Result<(), String> {
         Ok(())
     }
 }
 
 impl<E: fmt::Display> Outcome for Result<(), E> {
-    fn into_end(self) -> Result<(), String> {
+    fn into_result(self) -> Result<(), String> {
         self.map_err(|error| error.to_string())
     }
 }
 
-#[allow(private_interfaces, reason = "the type is public, though not by this name")]
-impl Outcome for <fn() -> ! as FnReturnType>::Type {
-    fn into_end(self) -> Result<(), String> {
+impl Outcome for ! {
+    fn into_result(self) -> Result<(), String> {
         self
     }
-}
-
-/// Names the return type of a function, because `!` is not stable as a type.
-trait FnReturnType {
-    type Type;
-}
-
-impl<T> FnReturnType for fn() -> T {
-    type Type = T;
 }
 
 /// The result of a child: success, or an error message.
@@ -113,7 +102,6 @@ type ChildResult = Result<(), String>;
 ///
 /// ```
 /// use std::time::Duration;
-/// # use crate::serve::supervisor::children as nebula;
 /// use nebula::server::Strategy;
 /// use nebula::{Children, Restart};
 ///
@@ -126,7 +114,7 @@ type ChildResult = Result<(), String>;
 ///     })
 ///     .strategy(Strategy::OneForOne)
 ///     .intensity(3, Duration::from_secs(5));
-/// assert_eq!(children.len(), 1);
+/// # drop(children);
 /// ```
 pub struct Children {
     children: Vec<ChildSpec>,
@@ -170,7 +158,7 @@ impl Children {
     where
         F: Future<Output: Outcome> + Send + 'static,
     {
-        let factory = Box::new(move |stop| run(stop).map(Outcome::into_end).boxed());
+        let factory = Box::new(move |stop| run(stop).map(Outcome::into_result).boxed());
         self.children.push(ChildSpec { name: name.into(), restart, factory });
         self
     }
@@ -209,13 +197,8 @@ impl Children {
         self
     }
 
-    /// Returns the number of children.
-    pub fn len(&self) -> usize {
-        self.children.len()
-    }
-
     /// Returns whether there are no children.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.children.is_empty()
     }
 }

@@ -42,9 +42,15 @@ pub(super) enum LifecycleCommand {
     Shutdown(Arc<str>),
     /// Reject new calls. Does not wait for in-flight calls.
     Drain,
-    /// Re-run the readiness hooks, if readiness is being checked. With `resets_readiness`, the
-    /// service counts as not ready until they return.
-    Refresh { resets_readiness: bool },
+    /// Re-run the readiness hooks, if readiness is being checked.
+    Refresh(Meanwhile),
+}
+
+/// The readiness of a service while its hooks are re-run.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Meanwhile {
+    Unchanged,
+    NotReady,
 }
 
 /// A command whose caller waits for its completion.
@@ -166,10 +172,10 @@ impl LifecycleDriver {
                 self.handle_event(LifecycleEvent::Shutdown(Arc::clone(reason))).await;
             }
             LifecycleCommand::Drain => self.handle_event(LifecycleEvent::Drain).await,
-            LifecycleCommand::Refresh { resets_readiness } => {
+            LifecycleCommand::Refresh(meanwhile) => {
                 // Dropping the poller cancels its checks. Its replacement checks immediately.
                 self.readiness = None;
-                if *resets_readiness {
+                if *meanwhile == Meanwhile::NotReady {
                     self.step(LifecycleEvent::Ready(false)).await;
                 }
                 self.sync_readiness_poller().await;
@@ -262,7 +268,7 @@ impl LifecycleDriver {
             LifecycleCommand::Shutdown(_) => false,
             // The handle itself waits for the calls in flight.
             LifecycleCommand::Drain => true,
-            LifecycleCommand::Refresh { .. } => is_checked,
+            LifecycleCommand::Refresh(_) => is_checked,
         };
 
         for LifecycleRequest { command, reply } in self.waiters.extract_if(.., is_complete) {
@@ -274,7 +280,7 @@ impl LifecycleDriver {
 /// Returns the result of a command that has completed with the service in `status`.
 fn reply_to(command: &LifecycleCommand, status: &ServiceStatus) -> Result<(), LifecycleError> {
     let superseded = match command {
-        LifecycleCommand::Drain | LifecycleCommand::Refresh { .. } => return Ok(()),
+        LifecycleCommand::Drain | LifecycleCommand::Refresh(_) => return Ok(()),
         // A start ends in `Stopped` only if a stop was requested.
         LifecycleCommand::Start => status.running == ServiceState::Stopped,
         LifecycleCommand::SetDesired(desired, _) => *desired != status.admin,

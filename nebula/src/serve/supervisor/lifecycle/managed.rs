@@ -27,7 +27,7 @@ use nebula_util::text::Safe;
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
-use super::status::{DesiredState, ServiceState, ServiceStatus};
+use super::status::{ServiceState, ServiceStatus};
 
 /// The source name for a failure that was not caused by a plugin.
 pub(crate) const SERVICE: &str = "service";
@@ -89,8 +89,13 @@ pub(crate) trait ManagedService: Send + Sync + 'static {
     /// Waits until no call is running or queued.
     fn idle(&self) -> BoxFuture<'_, ()>;
 
-    /// Returns the number of running calls and of queued calls.
-    fn load(&self) -> (usize, usize);
+    fn load(&self) -> Load;
+}
+
+/// The calls that a service has accepted and not finished.
+pub(crate) struct Load {
+    pub(crate) running: usize,
+    pub(crate) queued: usize,
 }
 
 /// A failure: its source and its message.
@@ -119,8 +124,7 @@ pub struct NotReady {
 }
 
 impl NotReady {
-    #[doc(hidden)]
-    pub fn new(who: impl Into<Arc<str>>, reason: impl Into<String>) -> Self {
+    pub(crate) fn new(who: impl Into<Arc<str>>, reason: impl Into<String>) -> Self {
         Self { who: who.into(), reason: reason.into() }
     }
 
@@ -222,14 +226,10 @@ pub(crate) fn log_panic(action: &str, work: impl FnOnce()) {
     }
 }
 
-/// The layout of the packed byte: three bits of `ServiceState`, then two of `DesiredState`.
-const STATE_MASK: u8 = 0b111;
-const DESIRED_STATE_SHIFT: u8 = 3;
-
 /// The status of one service.
 pub(crate) struct StatusCell {
-    /// The actual and the desired state of `current`, which can be read with one atomic load.
-    packed: AtomicU8,
+    /// The actual state of `current`, which can be read with one atomic load.
+    running: AtomicU8,
     current: ArcSwap<ServiceStatus>,
     watch: watch::Sender<Arc<ServiceStatus>>,
     /// Receives the old and the new status of each change.
@@ -244,7 +244,7 @@ impl StatusCell {
     ) -> Self {
         let status = Arc::new(status);
         Self {
-            packed: AtomicU8::new(pack(&status)),
+            running: AtomicU8::new(status.running as u8),
             current: ArcSwap::new(Arc::clone(&status)),
             watch: watch::Sender::new(status),
             listener: Box::new(listener),
@@ -253,7 +253,7 @@ impl StatusCell {
 
     /// Sets the status and notifies watchers and the listener.
     pub(crate) fn set(&self, status: Arc<ServiceStatus>) {
-        self.packed.store(pack(&status), SeqCst);
+        self.running.store(status.running as u8, SeqCst);
         let old = self.current.swap(Arc::clone(&status));
         self.watch.send_replace(Arc::clone(&status));
         (self.listener)(old, status);
@@ -262,15 +262,8 @@ impl StatusCell {
     /// Returns the actual state.
     #[inline]
     pub(crate) fn running(&self) -> ServiceState {
-        let discriminant = self.packed.load(SeqCst) & STATE_MASK;
+        let discriminant = self.running.load(SeqCst);
         ServiceState::ALL.get(usize::from(discriminant)).copied().unwrap_or(ServiceState::Stopped)
-    }
-
-    /// Returns the desired state.
-    #[inline]
-    pub(crate) fn admin(&self) -> DesiredState {
-        let discriminant = self.packed.load(SeqCst) >> DESIRED_STATE_SHIFT;
-        DesiredState::ALL.get(usize::from(discriminant)).copied().unwrap_or(DesiredState::Inactive)
     }
 
     /// Returns the complete status.
@@ -289,15 +282,11 @@ impl StatusCell {
     }
 }
 
-/// Packs both states into a byte. Unpacking indexes `ALL` of each enum by the discriminant.
-fn pack(status: &ServiceStatus) -> u8 {
-    status.running as u8 | ((status.admin as u8) << DESIRED_STATE_SHIFT)
-}
-
 #[cfg(test)]
 mod tests {
     use std::time::SystemTime;
 
+    use super::super::DesiredState;
     use super::*;
 
     #[test]
@@ -372,7 +361,7 @@ mod tests {
                 for draining in [false, true] {
                     let status = ServiceStatus { admin, running, draining, ..fresh.clone() };
                     cell.set(Arc::new(status.clone()));
-                    assert_eq!((cell.admin(), cell.running()), (admin, running));
+                    assert_eq!(cell.running(), running);
                     assert_eq!(*cell.status(), status);
                     assert!(watch.has_changed().unwrap());
                     assert_eq!(**watch.borrow_and_update(), status);

@@ -30,9 +30,10 @@ use self::managed::{ManagedService, SERVICE, StatusCell};
 use self::runner::{READY_CHECK_WAIT, wait_until_drained};
 pub(crate) use driver::HookRunner;
 pub use driver::LifecycleError;
+pub(crate) use driver::Meanwhile;
 pub use managed::NotReady;
 pub(crate) use runner::poll_drain_hooks;
-pub use status::{DesiredState, Failure, ServiceState, ServiceStatus, UnknownStatus};
+pub use status::{DesiredState, Failure, ServiceState, ServiceStatus};
 
 /// The capacity of the command channel. Callers wait while it is full.
 const COMMAND_QUEUE_CAPACITY: usize = 16;
@@ -141,9 +142,9 @@ impl LifecycleHandle {
     }
 
     /// Re-runs the readiness hooks after they have changed, and waits for them if the service is
-    /// running. With `resets_readiness`, the service counts as not ready until they return.
-    pub(crate) async fn refresh(&self, resets_readiness: bool) -> Result<(), LifecycleError> {
-        self.request(LifecycleCommand::Refresh { resets_readiness }).await
+    /// running.
+    pub(crate) async fn refresh(&self, meanwhile: Meanwhile) -> Result<(), LifecycleError> {
+        self.request(LifecycleCommand::Refresh(meanwhile)).await
     }
 
     /// Returns the parts that are not ready for calls, with reasons. An empty list means ready. The

@@ -18,7 +18,8 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::managed::HookScope;
 use crate::serve::supervisor::lifecycle::managed::{
-    FailureCause, FailureReporter, ManagedService, NotReady, RESYNCHRONIZING, SERVICE, StatusCell,
+    FailureCause, FailureReporter, Load, ManagedService, NotReady, RESYNCHRONIZING, SERVICE,
+    StatusCell,
 };
 use crate::serve::supervisor::lifecycle::status::{ServiceState, ServiceStatus};
 
@@ -284,9 +285,9 @@ pub(crate) async fn poll_drain_hooks<'a>(
 }
 
 /// Formats the number of calls, like `2 running and 1 queued`. Returns `None` if there are none.
-fn describe_calls((running, queued): (usize, usize)) -> Option<String> {
-    let running = (running > 0).then(|| format!("{running} running"));
-    let queued = (queued > 0).then(|| format!("{queued} queued"));
+fn describe_calls(load: Load) -> Option<String> {
+    let running = (load.running > 0).then(|| format!("{} running", load.running));
+    let queued = (load.queued > 0).then(|| format!("{} queued", load.queued));
     match (running, queued) {
         (Some(running), Some(queued)) => Some(format!("{running} and {queued}")),
         (running, queued) => running.or(queued),
@@ -307,8 +308,8 @@ mod tests {
             ((2, 1), Some("2 running and 1 queued")),
             ((1, 7), Some("1 running and 7 queued")),
         ];
-        for (load, message) in table {
-            assert_eq!(describe_calls(load).as_deref(), message);
+        for ((running, queued), message) in table {
+            assert_eq!(describe_calls(Load { running, queued }).as_deref(), message);
         }
     }
 }

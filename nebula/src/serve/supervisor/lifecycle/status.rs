@@ -3,14 +3,10 @@
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 use std::fmt;
-use std::str::FromStr;
 use std::sync::Arc;
 use std::time::SystemTime;
 
 use nebula_util::text::Safe;
-
-/// The maximum length of the invalid input quoted in an error, in bytes.
-const MAX_QUOTED_BYTES: usize = 64;
 
 /// The desired state of a service. The actual state, [`ServiceState`], converges to it
 /// asynchronously and may never reach it.
@@ -27,9 +23,10 @@ pub enum DesiredState {
 
 impl DesiredState {
     /// All values.
-    pub const ALL: [Self; 3] = [Self::Active, Self::Paused, Self::Inactive];
+    #[cfg(test)]
+    pub(crate) const ALL: [Self; 3] = [Self::Active, Self::Paused, Self::Inactive];
 
-    /// Returns the string that [`Display`](fmt::Display) writes and [`FromStr`] parses.
+    /// Returns the string that [`Display`](fmt::Display) writes.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Active => "active",
@@ -42,15 +39,6 @@ impl DesiredState {
 impl fmt::Display for DesiredState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(self.as_str())
-    }
-}
-
-impl FromStr for DesiredState {
-    type Err = UnknownStatus;
-
-    fn from_str(text: &str) -> Result<Self, UnknownStatus> {
-        let found = Self::ALL.into_iter().find(|status| status.as_str() == text);
-        found.ok_or_else(|| UnknownStatus::new(text, &Self::ALL.map(Self::as_str)))
     }
 }
 
@@ -77,7 +65,7 @@ pub enum ServiceState {
 
 impl ServiceState {
     /// All values.
-    pub const ALL: [Self; 7] = [
+    pub(crate) const ALL: [Self; 7] = [
         Self::Starting,
         Self::Running,
         Self::Pausing,
@@ -87,7 +75,7 @@ impl ServiceState {
         Self::Failed,
     ];
 
-    /// Returns the string that [`Display`](fmt::Display) writes and [`FromStr`] parses.
+    /// Returns the string that [`Display`](fmt::Display) writes.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Starting => "starting",
@@ -104,30 +92,6 @@ impl ServiceState {
 impl fmt::Display for ServiceState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(self.as_str())
-    }
-}
-
-impl FromStr for ServiceState {
-    type Err = UnknownStatus;
-
-    fn from_str(text: &str) -> Result<Self, UnknownStatus> {
-        let found = Self::ALL.into_iter().find(|status| status.as_str() == text);
-        found.ok_or_else(|| UnknownStatus::new(text, &Self::ALL.map(Self::as_str)))
-    }
-}
-
-/// The error returned when parsing an unknown state. Nothing was changed.
-#[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
-#[error("invalid status `{}`: expected one of {expected}", Safe(.text))]
-pub struct UnknownStatus {
-    text: String,
-    expected: String,
-}
-
-impl UnknownStatus {
-    fn new(text: &str, expected: &[&str]) -> Self {
-        let text = text[..text.floor_char_boundary(MAX_QUOTED_BYTES)].to_owned();
-        Self { text, expected: expected.join(", ") }
     }
 }
 
@@ -152,8 +116,7 @@ pub struct ServiceStatus {
 
 impl ServiceStatus {
     /// Returns the status of a service that has not been started.
-    #[doc(hidden)]
-    pub fn fresh(now: SystemTime) -> Self {
+    pub(crate) fn fresh(now: SystemTime) -> Self {
         Self {
             admin: DesiredState::Inactive,
             running: ServiceState::Stopped,
@@ -169,11 +132,6 @@ impl ServiceStatus {
     /// account.
     pub fn accepts_calls(&self) -> bool {
         self.running == ServiceState::Running && !self.draining
-    }
-
-    /// Returns whether the service is in any state except [`Failed`](ServiceState::Failed).
-    pub fn is_live(&self) -> bool {
-        self.running != ServiceState::Failed
     }
 
     /// Returns whether the service has stopped or failed, so that no part of it is running.
@@ -226,32 +184,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn status_round_trips_through_text() {
-        for status in DesiredState::ALL {
-            assert_eq!(status.to_string().parse(), Ok(status));
-        }
-        for status in ServiceState::ALL {
-            assert_eq!(status.to_string().parse(), Ok(status));
-        }
-    }
-
-    #[test]
-    fn unknown_status_error_lists_the_known_ones() {
-        // Gotcha 6: an invalid status does not stop the service.
-        let error = "pause\u{1b}".parse::<DesiredState>().unwrap_err();
-        let message = "invalid status `pause\\u{1b}`: expected one of active, paused, inactive";
-        assert_eq!(error.to_string(), message);
-        let long = "ä".repeat(1000).parse::<ServiceState>().unwrap_err();
-        assert!(long.to_string().len() < 2 * MAX_QUOTED_BYTES + 64);
-        assert!("Running".parse::<ServiceState>().is_err());
-    }
-
-    #[test]
-    fn only_a_failed_service_is_not_live() {
-        // LC-17
+    fn only_a_running_service_accepts_calls() {
         for running in ServiceState::ALL {
             let status = ServiceStatus { running, ..ServiceStatus::fresh(SystemTime::UNIX_EPOCH) };
-            assert_eq!(status.is_live(), running != ServiceState::Failed);
             assert_eq!(status.accepts_calls(), running == ServiceState::Running);
             let has_ended = matches!(running, ServiceState::Stopped | ServiceState::Failed);
             assert_eq!(status.has_ended(), has_ended);

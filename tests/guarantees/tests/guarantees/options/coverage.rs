@@ -53,7 +53,7 @@ pub(super) const NOT_DRAWN: &[(&str, &str)] = &[
     ("Policy::LocalFirst Policy::Pinned", "the defaults, which all other runs have"),
     (
         "api::stragglers service::singleton NodeBuilder::replicas_file Quorum::hedge_after \
-         ServiceHandle::add_plugin_with ServiceHandle::set_admin",
+         ServiceHandle::add_plugin_with",
         "another way to set a value that is drawn",
     ),
     ("Call::pick Call::pick_many", "the closure runs once, so no rule for failover applies"),
@@ -137,7 +137,6 @@ pub(super) const UNRELATED: &[(&str, &str)] = &[
          ServiceHandle::readiness Call::reply",
         "reports and descriptions",
     ),
-    ("Order::* Plugin::order", "the order of plugins"),
     ("Gateway::* Tool::*", "the routes and formats of the HTTP API"),
     ("CallError::* Status::* StickyKey::* Routes::* RouteMethod::*", "values and queries"),
 ];

@@ -41,7 +41,7 @@ pub(crate) struct Audit {
 
 /// The configuration of [`Audit`].
 #[derive(Debug, Deserialize, PartialEq, Serialize)]
-#[serde(untagged)]
+#[serde(tag = "kind")]
 pub(crate) enum Sink {
     File { path: String },
     Cloud { bucket: String },

@@ -6,9 +6,10 @@ mod ready;
 use std::time::Duration;
 
 use super::*;
-use crate::serve::supervisor::lifecycle::LifecycleHandle;
-use crate::serve::supervisor::lifecycle::managed::{ManagedService, NotReady, StatusCell};
 use fake::Fake;
+
+use crate::serve::supervisor::lifecycle::LifecycleHandle;
+use crate::serve::supervisor::lifecycle::managed::{Load, ManagedService, NotReady, StatusCell};
 
 const MS: Duration = Duration::from_millis(1);
 const SECOND: Duration = Duration::from_secs(1);

@@ -2,7 +2,7 @@
 
 use nebula::plugin::{Host, Plugin};
 use nebula::plugins::Timeout;
-use nebula::server::{DesiredState, ServiceState};
+use nebula::server::ServiceState;
 use nebula::testing::{TestRealm, ms};
 use nebula::{Children, Node, Service, ServiceHandle};
 use tokio::net::TcpListener;
@@ -141,7 +141,7 @@ pub(super) fn rows() -> Vec<Case> {
             ShopClient::named(&w.web, "slow").unwrap().work(1).wait_for_provider().await.unwrap();
         }),
         row(
-            "ServiceHandle::readiness ServiceHandle::set_admin ServiceHandle::activate \
+            "ServiceHandle::readiness ServiceHandle::activate \
              ServiceHandle::pause ServiceHandle::deactivate ServiceHandle::drain ServiceHandle::stop",
             async |w, cut| {
                 let service = w.db.serve(slow_service()).await.unwrap();
@@ -155,7 +155,7 @@ pub(super) fn rows() -> Vec<Case> {
                     .await;
                 completes(&cut, service.drain(SECOND), "it drains", || !service.accepts_calls())
                     .await;
-                let activate = service.set_admin(DesiredState::Active, "test");
+                let activate = service.activate("test");
                 completes(&cut, activate, "it runs again", || service.accepts_calls()).await;
                 completes(&cut, service.stop(), "it is gone", || w.db.service("slow").is_none())
                     .await;

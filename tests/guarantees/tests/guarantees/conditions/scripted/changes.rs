@@ -59,7 +59,7 @@ async fn reconfigure_audit(service: &ServiceHandle) -> Result<(), ServiceError> 
     let rejected = service.reconfigure("plugins.Audit.path = ''").await;
     assert_matches!(rejected, Err(ServiceError::Plugin { .. }));
 
-    service.reconfigure("plugins.Audit.bucket = 'audit'").await?;
+    service.reconfigure("plugins.Audit = { kind = 'Cloud', bucket = 'audit' }").await?;
     let sink = service.plugin_config::<Sink>("Audit");
     assert_eq!(sink.as_deref(), Some(&Sink::Cloud { bucket: "audit".into() }));
     Ok(())

@@ -158,7 +158,7 @@ impl ManagedService for Fake {
         .boxed()
     }
 
-    fn load(&self) -> (usize, usize) {
-        (1 - self.calls.available_permits(), 0)
+    fn load(&self) -> Load {
+        Load { running: 1 - self.calls.available_permits(), queued: 0 }
     }
 }

@@ -65,20 +65,20 @@ async fn refresh_polls_the_new_readiness_hooks() {
     fake.log();
     fake.watches.store(true, SeqCst);
     *fake.waiting.lock().unwrap() = cold();
-    users.refresh(false).await.unwrap();
+    users.refresh(Meanwhile::Unchanged).await.unwrap();
     assert_eq!(fake.log(), "withdraw", "the readiness hooks should have run");
     fake.watches.store(false, SeqCst);
-    users.refresh(false).await.unwrap();
+    users.refresh(Meanwhile::Unchanged).await.unwrap();
     assert_eq!(fake.log(), "advertise");
     fake.watches.store(true, SeqCst);
     fake.waiting.lock().unwrap().clear();
-    users.refresh(false).await.unwrap();
+    users.refresh(Meanwhile::Unchanged).await.unwrap();
     assert_eq!(fake.log(), "");
-    users.refresh(true).await.unwrap();
+    users.refresh(Meanwhile::NotReady).await.unwrap();
     assert_eq!(fake.log(), "withdraw advertise", "not ready until the hooks return");
     users.set_admin(DesiredState::Paused, "night").await.unwrap();
     fake.log();
-    users.refresh(true).await.unwrap();
+    users.refresh(Meanwhile::NotReady).await.unwrap();
     assert_eq!(fake.log(), "", "a paused service runs no readiness hooks");
 }
 
