@@ -1,160 +1,96 @@
-//! Each top-level module of `nebula/src` imports only the modules listed below it in the
-//! architecture page's table, and likewise for the modules of `client/` and `features/pubsub/`.
+//! Imports point downwards in every crate, and the extensions use only the library's public API.
 
 use std::collections::BTreeMap;
 
+use crate::imports::Imports;
 use crate::page::{Page, code, files, read};
 
-/// The layer of each module, counted from the top of the table with this first column.
-fn layers(column: &str) -> BTreeMap<String, usize> {
+const ADVICE: &str = "import from a lower module, or move the item";
+
+/// The folder of each crate of the product.
+fn crates() -> Vec<String> {
+    let manifests = ["macula", "macula-macros", "nebula", "extensions"]
+        .into_iter()
+        .flat_map(|folder| files(folder, "Cargo.toml"));
+    let crates = Vec::from_iter(manifests.map(|file| file.trim_suffix("/Cargo.toml").to_owned()));
+    assert!(crates.len() > 10, "{crates:?}");
+    crates
+}
+
+/// The row of each folder of the library in the architecture page's table, counted from the top.
+fn layers() -> BTreeMap<String, usize> {
     let tables = Page::read("docs/internals/architecture.md").tables();
-    let table = tables.iter().find(|table| table.header[0] == column).unwrap();
-    let rows = table.column(column).into_iter().enumerate();
-    let modules = rows.flat_map(|(layer, cell)| code(cell).map(move |name| (name, layer)));
-    modules.map(|(name, layer)| (module_name(name), layer)).collect()
-}
-
-/// The top-level module of a file. A `logic` folder inside it counts as `MODULE_logic`.
-fn module_name(file: &str) -> String {
-    file.replace("/logic/", "_logic/").split(['/', '.']).next().unwrap().to_owned()
-}
-
-/// Returns the top-level names that a file's non-test code uses. `depth` is the number of `super`s
-/// that lead to the root. A grouped import, `crate::{..}`, yields an empty name.
-fn imports(source: &str, depth: usize) -> Vec<String> {
-    imports_from(source, &["crate::", "nebula::", &"super::".repeat(depth)])
-}
-
-fn imports_from(source: &str, roots: &[&str]) -> Vec<String> {
-    let product = source.lines().take_while(|line| !line.ends_with("mod tests {"));
-    // A public path to a feature's type is no import.
-    let is_public_path = |line: &str| line.starts_with("pub use crate::features::");
-    let product =
-        product.filter(|line| !line.trim_start().starts_with("//") && !is_public_path(line));
-    let mut names = Vec::new();
-    for line in product {
-        for &root in roots {
-            // Skip paths that start a string (log targets) or are between backticks (in messages).
-            let paths = line.match_indices(root).filter(|(at, _)| {
-                let before = &line[..*at];
-                before.matches('`').count() % 2 == 0
-                    && !before.ends_with(|c: char| c.is_alphanumeric() || "_:\"".contains(c))
-            });
-            let name = |(at, _)| {
-                let rest: &str = &line[at + root.len()..];
-                rest.split(|c: char| !c.is_alphanumeric() && c != '_').next().unwrap().to_owned()
-            };
-            names.extend(paths.map(name));
-        }
-    }
-    names
+    let table = tables.iter().find(|table| table.header[0] == "folder of nebula").unwrap();
+    let rows = table.column("folder").into_iter().enumerate();
+    let folders = rows.flat_map(|(layer, cell)| code(cell).map(move |name| (name, layer)));
+    folders.map(|(name, layer)| (name.trim_suffix('/').to_owned(), layer)).collect()
 }
 
 #[test]
-fn no_module_imports_one_above_it() {
-    let (layers, mut upward) = (layers("module"), Vec::new());
-    for file in files("nebula/src", ".rs") {
-        let path = file.strip_prefix("nebula/src/").unwrap();
-        let parts = Vec::from_iter(path.trim_end_matches(".rs").split('/'));
-        if parts.iter().any(|part| ["tests", "sim"].contains(part)) {
-            continue;
-        }
-        let own = parts[0];
-        let layer = *layers
-            .get(own)
-            .unwrap_or_else(|| panic!("the architecture page does not list `{own}`"));
-        let depth = parts.len() - usize::from(parts.ends_with(&["mod"]));
-        // The top row re-exports everything, and the root's re-exports belong to it.
-        let is_below = |name: &String| layers.get(name).is_some_and(|other| *other > layer);
-        let names = imports(&read(&file), depth).into_iter();
-        let names = names.filter(|name| layer > 0 && name != own && !is_below(name));
-        upward.extend(names.map(|name| format!("{path} imports `crate::{name}`")));
-    }
-    assert!(upward.is_empty(), "import from a lower module, or move the item: {upward:#?}");
+fn no_crate_has_an_import_cycle_between_its_modules() {
+    let sources = crates().into_iter().map(|folder| format!("{folder}/src"));
+    let imports = sources.chain(["macula/src/mesh".to_owned()]).map(|src| Imports::read(&src));
+    let imports = Vec::from_iter(imports);
+
+    let cycles = Vec::from_iter(imports.iter().flat_map(Imports::in_cycles));
+    assert!(cycles.is_empty(), "{ADVICE}: {cycles:#?}");
 }
 
-/// The layers keep features out of all lower modules, so this leaves only `bootstrap`.
+/// In `events`, a topic lies between the logic of each role and its driver.
 #[test]
-fn core_reaches_features_only_by_installing_them() {
+fn only_single_files_of_the_large_folders_import_each_other() {
+    let folders = [
+        Imports::read("nebula/src/call"),
+        Imports::read("nebula/src/contract"),
+        Imports::read_with_logic_apart("nebula/src/events"),
+    ];
+    for imports in folders {
+        let mut cycles = imports.in_cycles();
+        cycles.retain(|[from, ..]| imports.folders.contains(*from));
+        assert!(cycles.is_empty(), "{ADVICE}: {cycles:#?}");
+    }
+}
+
+#[test]
+fn folders_of_the_library_import_only_those_below_them() {
+    let layers = layers();
+    let imports = Imports::read("nebula/src");
+    assert_eq!(Vec::from_iter(layers.keys()), Vec::from_iter(imports.edges.keys()));
+
+    let upward = Vec::from_iter(imports.all().filter(|[from, to, _]| layers[*to] < layers[*from]));
+    assert!(upward.is_empty(), "{ADVICE}: {upward:#?}");
+}
+
+/// The layers keep the optional parts out of all lower folders, so this leaves only `bootstrap`.
+#[test]
+fn core_reaches_optional_parts_only_by_installing_them() {
+    let layers = layers();
+    let optional = layers.keys().filter(|folder| layers[*folder] == layers["events"]);
+    let paths = Vec::from_iter(optional.map(|folder| format!("crate::{folder}::")));
+
     for file in files("nebula/src/bootstrap", ".rs") {
-        let names = imports_from(&read(&file), &["crate::features::"]);
-        assert!(names.iter().all(|name| name == "install"), "{file} imports {names:?}");
+        let source = read(&file);
+        let mut lines = source.lines().filter(|line| !line.trim_start().starts_with("//"));
+        let import = lines.find(|line| paths.iter().any(|path| line.contains(path)));
+        assert_eq!(import.is_some(), file.ends_with("/features.rs"), "{file}: {import:?}");
     }
 }
 
-/// Only single files of one row may import each other, so no import cycle spans folders.
 #[test]
-fn no_module_of_the_client_imports_one_above_it() {
-    let layers = layers("part of the client");
-    let sources = files("nebula/src/call", ".rs");
-    let is_file = |name: &str| !sources.iter().any(|it| it.contains(&format!("client/{name}/")));
-    let mut upward = Vec::new();
-    for file in &sources {
-        let path = file.strip_prefix("nebula/src/call/").unwrap();
-        let parts = Vec::from_iter(path.trim_end_matches(".rs").split('/'));
-        if parts == ["mod"] || parts.contains(&"tests") {
-            continue;
+fn extensions_use_only_the_public_api_of_the_library() {
+    for folder in crates().iter().filter(|folder| folder.starts_with("extensions/")) {
+        let manifest = read(&format!("{folder}/Cargo.toml"));
+        let dependencies = manifest.split("\n[").find(|table| table.starts_with("dependencies]"));
+        for line in dependencies.unwrap().lines() {
+            let internal = ["macula", "nebula-codec", "nebula-schema", "nebula-util"];
+            assert!(!internal.iter().any(|name| line.starts_with(name)), "{folder}: {line}");
         }
-        let own = parts[0];
-        let layer = layers.get(own).unwrap_or_else(|| panic!("the table does not list `{own}`"));
-        let depth = parts.len() - usize::from(parts.ends_with(&["mod"]));
-        for name in imports_from(&read(file), &["crate::client::", &"super::".repeat(depth)]) {
-            let other = layers.get(&name);
-            let is_sibling = other == Some(layer) && is_file(own) && is_file(&name);
-            if name != own && other <= Some(layer) && !is_sibling {
-                upward.push(format!("{path} imports `client::{name}`"));
-            }
+
+        for file in files(&format!("{folder}/src"), ".rs") {
+            let source = read(&file);
+            let product = source.split("\nmod tests {").next().unwrap();
+            let is_private = [".mesh()", "__private"].iter().any(|name| product.contains(name));
+            assert!(file.contains("/tests") || !is_private, "{file}: use `nebula::extend`");
         }
     }
-    assert!(upward.is_empty(), "import from a lower module, or move the item: {upward:#?}");
-}
-
-/// A role's driver and its `logic/` are parts of their own, because the topic lies between them.
-#[test]
-fn no_part_of_pubsub_imports_one_above_it() {
-    let (layers, mut upward) = (layers("part of pub/sub"), Vec::new());
-    for file in files("nebula/src/events", ".rs") {
-        let path = file.strip_prefix("nebula/src/events/").unwrap();
-        let parts = Vec::from_iter(path.trim_end_matches(".rs").split('/'));
-        if parts == ["mod"] || parts.contains(&"tests") {
-            continue;
-        }
-        let own = module_name(path);
-        let layer = layers.get(&own).unwrap_or_else(|| panic!("the table does not list `{own}`"));
-        let depth = parts.len() - usize::from(parts.ends_with(&["mod"]));
-
-        let source = read(&file).replace("super::logic", "own").replace("::logic", "_logic");
-        let roots = ["crate::features::pubsub::", "crate::pubsub::", &"super::".repeat(depth)];
-        let mut names = imports_from(&source, &roots);
-        if own.ends_with("_logic") && depth > 1 {
-            let from_driver = imports_from(&source, &[&"super::".repeat(depth - 1)]);
-            names.extend(from_driver.iter().map(|_| parts[0].to_owned()));
-        }
-
-        for name in names {
-            let other = layers.get(&name);
-            let is_sibling = other == Some(layer) && parts.len() == 1;
-            if name != own && other <= Some(layer) && !is_sibling {
-                upward.push(format!("{path} imports `pubsub::{name}`"));
-            }
-        }
-    }
-    assert!(upward.is_empty(), "import from a lower module, or move the item: {upward:#?}");
-}
-
-#[test]
-fn imports_are_found_in_all_their_forms() {
-    let source = r#"
-use crate::node::Node;
-use crate::{Node, Service};
-use super::super::client::Call;
-use super::sibling::Item;
-/// See [`crate::Node`].
-const HELP: &str = "add `Call(nebula::CallError)`";
-fn f() { nebula::lock::lock(); warn!(target: "nebula::pubsub", "x"); nebula_util::text::Safe(""); }
-#[cfg(test)]
-mod tests {
-    use crate::testing::TestRealm;
-"#;
-    assert_eq!(imports(source, 2), ["node", "", "client", "lock"]);
 }

@@ -4,6 +4,7 @@
 mod contents;
 mod discarded;
 mod history;
+mod imports;
 mod layers;
 mod links;
 mod log_targets;
