@@ -507,7 +507,7 @@ pub(crate) fn node_facts(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{api, serve as service};
+    use crate::{api, service};
 
     #[test]
     fn snapshot_is_empty_before_the_first_refresh() {

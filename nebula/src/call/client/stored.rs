@@ -480,7 +480,7 @@ impl CallPayload for StoredPayload {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
-    use crate::{Node, api, serve as service};
+    use crate::{Node, api, service};
 
     #[service(global)]
     trait Mail {

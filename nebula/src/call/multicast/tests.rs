@@ -1,4 +1,3 @@
-use std::assert_matches;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
@@ -73,7 +72,7 @@ async fn straggler_finishes(stragglers: Stragglers, slow: Duration) -> bool {
     let pending_results: Vec<_> = call
         .take_results(&ReplyClassifier { decode: decode_typed::<Next>, success: None })
         .collect();
-    assert_matches!(pending_results[..], [(TargetResult { index: 0, result: Ok(0), .. }, _)]);
+    assert!(matches!(pending_results[..], [(TargetResult { index: 0, result: Ok(0), .. }, _)]));
     call.finish_stragglers(false);
     tokio::time::sleep(Duration::from_secs(10)).await;
     ended.load(SeqCst)

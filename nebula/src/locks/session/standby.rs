@@ -128,7 +128,6 @@ impl Standby {
 
 #[cfg(test)]
 mod tests {
-    use std::assert_matches;
     use std::pin::pin;
 
     use futures_util::FutureExt as _;
@@ -144,6 +143,6 @@ mod tests {
         standby.wake_claimed(&[("another".into(), 1)]);
         assert!(mode.as_mut().now_or_never().is_none());
         standby.wake_claimed(&[("report".into(), 2)]);
-        assert_matches!(mode.now_or_never(), Some(AcquireMode::Try));
+        assert!(matches!(mode.now_or_never(), Some(AcquireMode::Try)));
     }
 }

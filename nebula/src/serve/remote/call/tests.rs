@@ -126,7 +126,7 @@ async fn inbound_call_is_rejected_when_its_arguments_or_its_method_are_invalid()
 fn dispatcher_rejects_the_values_of_another_method() {
     let mut values = CallValues::<Half>::new((1,), ());
     let started = Numbers.dispatch(0, &mut Input::start(cx(), &mut values));
-    assert_matches!(started.0, DispatchResult::Unknown);
+    assert!(matches!(started.0, DispatchResult::Unknown));
     let started = Numbers.dispatch(1, &mut Input::start(cx(), &mut values));
-    assert_matches!(started.0, DispatchResult::Handler(_));
+    assert!(matches!(started.0, DispatchResult::Handler(_)));
 }
