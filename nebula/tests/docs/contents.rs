@@ -71,8 +71,13 @@ fn file_names_are_unique() {
 
 #[test]
 fn every_page_with_rust_samples_is_compiled() {
-    let crates =
-        ["nebula-rpc", "nebula-federation", "nebula-gateway", "nebula-jobs", "nebula-voter"];
+    let crates = [
+        "nebula",
+        "extensions/federation",
+        "extensions/gateway",
+        "extensions/jobs",
+        "extensions/voter",
+    ];
     let sources = crates.map(|name| read(&format!("{name}/src/lib.rs"))).concat();
     // `examples/tutorial` and `.ci/first-service` build programs, and compare them with the samples
     // of the tutorial. The sample in `from-tonic.md` needs tonic, which is not a dependency.
@@ -81,7 +86,7 @@ fn every_page_with_rust_samples_is_compiled() {
     for page in manual().iter().filter(|page| !is_exempt(page)) {
         let kinds = Page::read(page).sample_kinds;
         let has_rust = kinds.iter().any(|kind| kind.starts_with("rust"));
-        let is_compiled = sources.contains(&format!("include_str!(\"../../{page}\")"));
+        let is_compiled = sources.contains(&format!("../../{page}\")]"));
         assert!(is_compiled || !has_rust, "no lib.rs includes {page}");
         assert!(!kinds.iter().any(|kind| kind.contains("ignore")), "{page} ignores a sample");
     }

@@ -6,7 +6,7 @@ use crate::page::{files, read};
 #[test]
 fn each_crate_has_the_lints_and_does_not_bypass_them() {
     for name in CRATES {
-        let root = if name == "nebula-cli" { "main" } else { "lib" };
+        let root = if name == "extensions/cli" { "main" } else { "lib" };
         let root = read(&format!("{name}/src/{root}.rs"));
         assert!(root.contains("clippy::let_underscore_must_use"), "{name} lacks the lints");
         for file in files(&format!("{name}/src"), ".rs").iter().filter(|it| !it.contains("test")) {

@@ -45,6 +45,10 @@ fn exports(file: &str, name: &str) -> bool {
     read(file).split("\npub ").skip(1).any(|item| {
         let end = if item.starts_with("use ") { ';' } else { '\n' };
         let item = item.split(end).next().unwrap();
+        if let Some(folder) = item.strip_circumfix("use crate::", "::*") {
+            return exports(&format!("nebula/src/{folder}/mod.rs"), name);
+        }
+
         let mut paths = item.split(|c: char| !c.is_alphanumeric() && !"_:".contains(c));
         paths.any(|path| path.rsplit("::").next().unwrap().trim_end_matches(':') == name)
     })
@@ -119,10 +123,10 @@ fn link_to_an_api_item_is_dead_when_its_file_does_not_define_it() {
 
 #[test]
 fn link_to_an_api_item_is_dead_when_its_path_is_not_public() {
-    assert!(resolves("docs/README.md", "src/call/builder/cast.rs#call::Cast"));
-    assert!(!resolves("docs/README.md", "src/call/builder/cast.rs#Cast"));
-    assert!(!resolves("docs/README.md", "src/call/builder/cast.rs#nodes::Cast"));
-    assert!(!resolves("docs/README.md", "src/contract/context/mod.rs#context::Context"));
+    assert!(resolves("docs/README.md", "../nebula/src/call/builder/cast.rs#call::Cast"));
+    assert!(!resolves("docs/README.md", "../nebula/src/call/builder/cast.rs#Cast"));
+    assert!(!resolves("docs/README.md", "../nebula/src/call/builder/cast.rs#nodes::Cast"));
+    assert!(!resolves("docs/README.md", "../nebula/src/contract/context/mod.rs#context::Context"));
 }
 
 #[test]

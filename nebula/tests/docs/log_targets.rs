@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use crate::page::{files, read};
 
-pub(crate) const CRATES: [&str; 9] = [
+pub(crate) const CRATES: [&str; 10] = [
     "macula",
     "nebula",
     "nebula/codec",

@@ -84,12 +84,10 @@ const MACULA_CASES: [(&str, &[u8]); 4] = [
 ];
 
 /// The directories with the tests that the tables name.
-const ROOTS: [&str; 13] = [
-    "internal",
+const ROOTS: [&str; 11] = [
     "extensions/federation/tests",
     "nebula/tests",
     "nebula/src",
-    "nebula/src/features",
     "macula/src",
     "macula/tests",
     "macula-macros/src",

@@ -7,7 +7,7 @@ use crate::log_targets::CRATES;
 use crate::page::{Page, code, files, read};
 
 const PROTOCOL_PAGE: &str = "docs/internals/protocol.md";
-const KEYS_FILE: &str = "/src/wire_keys.rs";
+const KEYS_FILE: &str = "/wire_keys.rs";
 /// The reserved prefix, and the names of threads and programs that look like headers.
 const NOT_KEYS: [&str; 5] =
     ["nebula-", "nebula-cli", "nebula-jobs", "nebula-local", "nebula-probe"];

@@ -11,8 +11,13 @@ use super::coverage::{IN_ADAPTERS, NOT_DRAWN, UNRELATED};
 use crate::cells::{self, glob_matches};
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
-const CRATES: [&str; 5] =
-    ["nebula-rpc", "nebula-federation", "nebula-gateway", "nebula-jobs", "nebula-voter"];
+const CRATES: [&str; 5] = [
+    "nebula",
+    "extensions/federation",
+    "extensions/gateway",
+    "extensions/jobs",
+    "extensions/voter",
+];
 
 /// Lists of names: their owner, their file, the text before and after them, and that before each.
 const LISTS: &[[&str; 5]] = &[
