@@ -15,44 +15,18 @@ macro_rules! eprintln {
     }};
 }
 
-mod bridge;
-mod call;
-mod calls;
 mod cli;
-mod complete;
-mod confirm;
+mod commands;
 mod connect;
 mod dashboard;
 mod doctor;
-mod drain;
 mod error;
-mod events;
-mod fleet;
-mod host_check;
-mod inspect;
-mod inventory;
-mod jobs;
-mod keys;
-mod locate;
-mod lock;
-mod lookup;
-mod multicast;
+mod files;
+mod http;
 mod output;
-mod policy;
-mod private_file;
-mod routes;
 mod rows;
-mod serve;
 mod survey;
-mod top;
-mod trace;
-mod trust;
-mod tui;
-mod types;
-mod voters;
-mod why;
-mod why_from;
-mod work;
+mod values;
 
 use std::io::IsTerminal as _;
 use std::process::ExitCode;
@@ -64,10 +38,10 @@ use nebula::Node;
 use self::cli::{Cli, CliCommand};
 use self::connect::connect;
 use self::error::{CommandError, CommandResult};
-use self::inspect::ListScope;
-use self::locate::TargetCluster;
 use self::output::Output;
-use self::policy::PolicyCommand;
+use crate::commands::inspect::cluster::ListScope;
+use crate::commands::trust::policy::PolicyCommand;
+use crate::connect::target::TargetCluster;
 
 /// Suggests `doctor` for the unknown subcommands `status` and `health`, its names in other tools.
 fn suggest_doctor(mut error: clap::Error) -> clap::Error {
@@ -82,7 +56,7 @@ fn suggest_doctor(mut error: clap::Error) -> clap::Error {
 }
 
 fn main() -> ExitCode {
-    complete::complete_if_requested();
+    crate::cli::complete::complete_if_requested();
     let matches =
         cli::command().try_get_matches().unwrap_or_else(|error| suggest_doctor(error).exit());
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
@@ -101,26 +75,36 @@ async fn run(cli: &Cli) -> CommandResult {
 
     // These commands need no cluster, or connect by themselves.
     match &cli.command {
-        CliCommand::Cookie { command } => return trust::cookie(command),
-        CliCommand::Ca { command } => return trust::issue::ca(command, &cli.cluster),
-        CliCommand::Cert { command } => return trust::issue::cert(command, &cli.cluster, output),
-        CliCommand::Policy { command: command @ PolicyCommand::Check { live: false, .. } } => {
-            return policy::run(command, None, output);
+        CliCommand::Cookie { command } => return crate::commands::trust::cookie(command),
+        CliCommand::Ca { command } => {
+            return crate::commands::trust::issue::ca(command, &cli.cluster);
         }
-        CliCommand::Completions { shell } => return complete::print_script(*shell),
+        CliCommand::Cert { command } => {
+            return crate::commands::trust::issue::cert(command, &cli.cluster, output);
+        }
+        CliCommand::Policy { command: command @ PolicyCommand::Check { live: false, .. } } => {
+            return crate::commands::trust::policy::run(command, None, output);
+        }
+        CliCommand::Completions { shell } => return crate::cli::complete::print_script(*shell),
         CliCommand::Context { command } => {
-            return locate::context::run(command.as_ref(), &cli.cluster, output);
+            return crate::connect::context::run(command.as_ref(), &cli.cluster, output);
         }
         CliCommand::Jobs(command) if command.is_migration() => {
-            return jobs::print_migration(command);
+            return crate::commands::operate::jobs::print_migration(command);
         }
         CliCommand::Doctor { list_ids: true, .. } => return doctor::list_ids(output),
         CliCommand::Doctor { ignore, verbose, .. } => {
             return doctor::doctor(&cli.cluster, ignore, *verbose, output).await;
         }
-        CliCommand::Relay(relay) => return serve::relay(&cli.cluster, relay).await,
-        CliCommand::Bridge(options) => return bridge::run(&cli.cluster, options).await,
-        CliCommand::Gateway(gateway) => return serve::gateway(&cli.cluster, gateway).await,
+        CliCommand::Relay(relay) => {
+            return crate::commands::serve::gateway::relay(&cli.cluster, relay).await;
+        }
+        CliCommand::Bridge(options) => {
+            return crate::commands::serve::bridge::run(&cli.cluster, options).await;
+        }
+        CliCommand::Gateway(gateway) => {
+            return crate::commands::serve::gateway::gateway(&cli.cluster, gateway).await;
+        }
         _ => {}
     }
 
@@ -135,8 +119,8 @@ async fn run(cli: &Cli) -> CommandResult {
     let (node, result) = match &cli.command {
         // `lock` forwards signals to its child process.
         CliCommand::Lock(options) => {
-            let node = connect(&target, &lock::node_name()).await?;
-            let result = lock::run(&node, options).await;
+            let node = connect(&target, &crate::commands::operate::lock::node_name()).await?;
+            let result = crate::commands::operate::lock::run(&node, options).await;
             (node, result)
         }
         command => {
@@ -171,51 +155,94 @@ async fn dispatch(
     match command {
         CliCommand::Nodes { leaves: true, name, on, all, .. } => {
             let selector = name.as_deref().map(nebula::nodes::node).or_else(|| on.clone());
-            fleet::list(node, selector.unwrap_or_else(nebula::Selector::any), *all, output).await
+            crate::commands::inspect::leaves::list(
+                node,
+                selector.unwrap_or_else(nebula::Selector::any),
+                *all,
+                output,
+            )
+            .await
         }
-        CliCommand::Nodes { name: Some(name), .. } => calls::node_details(node, name, output).await,
+        CliCommand::Nodes { name: Some(name), .. } => {
+            crate::commands::inspect::calls::node_details(node, name, output).await
+        }
         CliCommand::Nodes { name: None, all, live, .. } => {
-            inspect::nodes(node, ListScope::new(*all, *live), output).await
+            crate::commands::inspect::cluster::nodes(node, ListScope::new(*all, *live), output)
+                .await
         }
         CliCommand::Services { all, live } => {
-            inspect::services(node, ListScope::new(*all, *live), output).await
+            crate::commands::inspect::cluster::services(node, ListScope::new(*all, *live), output)
+                .await
         }
-        CliCommand::Routes { watch: true } if output == Output::Table => routes::watch(node).await,
-        CliCommand::Routes { .. } => routes::routes(node, output),
-        CliCommand::Describe { service } => inspect::describe(node, service, output).await,
+        CliCommand::Routes { watch: true } if output == Output::Table => {
+            crate::commands::inspect::routes::watch(node).await
+        }
+        CliCommand::Routes { .. } => crate::commands::inspect::routes::routes(node, output),
+        CliCommand::Describe { service } => {
+            crate::commands::inspect::cluster::describe(node, service, output).await
+        }
         CliCommand::Why { method, on, from: Some(from) } => {
-            why_from::why_from(node, method, on.as_ref(), from, output).await
+            crate::commands::inspect::why_from::why_from(node, method, on.as_ref(), from, output)
+                .await
         }
-        CliCommand::Work { name } => work::work(node, name.as_deref(), output).await,
-        CliCommand::Trace { id } => trace::trace(node, id, output).await,
-        CliCommand::Calls { service } => calls::calls(node, service.as_deref(), output).await,
+        CliCommand::Work { name } => {
+            crate::commands::inspect::work::work(node, name.as_deref(), output).await
+        }
+        CliCommand::Trace { id } => crate::commands::inspect::trace::trace(node, id, output).await,
+        CliCommand::Calls { service } => {
+            crate::commands::inspect::calls::calls(node, service.as_deref(), output).await
+        }
         CliCommand::Why { method, on, from: None } => {
-            why::why(node, method, on.as_ref(), output).await
+            crate::commands::inspect::why::why(node, method, on.as_ref(), output).await
         }
-        CliCommand::Call(call) => call::call(node, call, output).await,
+        CliCommand::Call(call) => crate::commands::call::call(node, call, output).await,
         CliCommand::Events { name: Some(name), key } => {
-            events::follow(node, name, key.as_deref(), output).await
+            crate::commands::inspect::events::follow(node, name, key.as_deref(), output).await
         }
-        CliCommand::Events { name: None, .. } => events::list(node, output).await,
-        CliCommand::Jobs(command) => jobs::jobs(node, command, output).await,
-        CliCommand::Keys(options) => keys::keys(node, options, output).await,
-        CliCommand::Lookup { key } => lookup::lookup(node, key, output).await,
-        CliCommand::Locks => voters::locks(node, output).await,
-        CliCommand::Voters { command } => voters::voters(node, command.as_ref(), output).await,
+        CliCommand::Events { name: None, .. } => {
+            crate::commands::inspect::events::list(node, output).await
+        }
+        CliCommand::Jobs(command) => {
+            crate::commands::operate::jobs::jobs(node, command, output).await
+        }
+        CliCommand::Keys(options) => {
+            crate::commands::inspect::keys::keys(node, options, output).await
+        }
+        CliCommand::Lookup { key } => {
+            crate::commands::inspect::lookup::lookup(node, key, output).await
+        }
+        CliCommand::Locks => crate::commands::operate::voters::locks(node, output).await,
+        CliCommand::Voters { command } => {
+            crate::commands::operate::voters::voters(node, command.as_ref(), output).await
+        }
         CliCommand::History { about, since } => {
-            inspect::history(node, about.as_deref(), *since, output).await
+            crate::commands::inspect::cluster::history(node, about.as_deref(), *since, output).await
         }
-        CliCommand::Drain(options) => drain::drain(node, options, output).await,
-        CliCommand::Resume(nodes) => drain::resume(node, nodes, output).await,
-        CliCommand::Forget { nodes } => drain::forget(node, nodes, output).await,
-        CliCommand::Revoke(options) => trust::revoke::revoke(node, options, output).await,
-        CliCommand::Reclaim => drain::reclaim(node, output)
+        CliCommand::Drain(options) => {
+            crate::commands::operate::drain::drain(node, options, output).await
+        }
+        CliCommand::Resume(nodes) => {
+            crate::commands::operate::drain::resume(node, nodes, output).await
+        }
+        CliCommand::Forget { nodes } => {
+            crate::commands::operate::drain::forget(node, nodes, output).await
+        }
+        CliCommand::Revoke(options) => {
+            crate::commands::trust::revoke::revoke(node, options, output).await
+        }
+        CliCommand::Reclaim => crate::commands::operate::drain::reclaim(node, output)
             .await
-            .map_err(|error| policy::classify_admin_error(node, error)),
-        CliCommand::Policy { command } => policy::run(command, Some(node), output),
-        CliCommand::Top if output == Output::Table => top::top(node).await,
+            .map_err(|error| crate::commands::trust::policy::classify_admin_error(node, error)),
+        CliCommand::Policy { command } => {
+            crate::commands::trust::policy::run(command, Some(node), output)
+        }
+        CliCommand::Top if output == Output::Table => {
+            crate::commands::inspect::top::top(node).await
+        }
         // A single snapshot, for scripts.
-        CliCommand::Top => inspect::nodes(node, ListScope::LiveAndLost, output).await,
+        CliCommand::Top => {
+            crate::commands::inspect::cluster::nodes(node, ListScope::LiveAndLost, output).await
+        }
         CliCommand::Dashboard(dashboard) => dashboard::dashboard(node, target, dashboard).await,
         // Already handled by the caller.
         CliCommand::Doctor { .. }

@@ -4,14 +4,15 @@
 //! user. `add = Names::new(..)` gives an argument its shell completions. A new command also needs a
 //! group in `help.rs`, and examples in `examples.rs`.
 
+pub(crate) mod complete;
 mod examples;
 mod help;
+pub(crate) mod inventory;
 mod multicast;
 mod servers;
 #[cfg(test)]
 mod tests;
 mod trust;
-mod values;
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -27,11 +28,12 @@ pub(crate) use self::servers::{DashboardCommand, GatewayCommand, NodeOptions, Re
 pub(crate) use self::trust::{
     CaCommand, CaOption, CertCommand, CookieCommand, RevokeCommand, Validity,
 };
-pub(crate) use self::values::{MethodName, context_name, realm, seed};
-use self::values::{duration, method};
-use crate::complete;
-use crate::inventory::{self, Inventory};
-use crate::jobs::JobsCommand;
+use crate::cli::complete;
+use crate::cli::inventory;
+use crate::cli::inventory::Inventory;
+use crate::commands::operate::jobs::JobsCommand;
+pub(crate) use crate::values::{MethodName, context_name, realm, seed};
+use crate::values::{duration, method};
 
 /// Inspect and operate a nebula cluster, and call its services
 #[derive(Debug, Parser)]
@@ -225,7 +227,7 @@ pub(crate) enum CliCommand {
     /// A call outside any trace has an id of its own, so its waterfall has one row.
     Trace {
         /// Trace id from `doctor`, `work NAME`, `call --trace` or the header `nebula-trace-id`
-        #[arg(value_parser = crate::trace::parse_id)]
+        #[arg(value_parser = crate::commands::inspect::trace::parse_id)]
         id: nebula::call::TraceContext,
     },
     /// List running and recently failed calls
@@ -321,11 +323,11 @@ pub(crate) enum CliCommand {
     /// The bridge joins this cluster and an outer realm that only bridges join. Set the secret of
     /// the outer realm in NEBULA_OUTER_COOKIE or with `--outer-cookie-file`, or use `--outer-certs`.
     /// Only the services and events that you export or import are forwarded.
-    Bridge(Box<crate::bridge::BridgeCommand>),
+    Bridge(Box<crate::commands::serve::bridge::BridgeCommand>),
     /// Validate an access policy
     Policy {
         #[command(subcommand)]
-        command: crate::policy::PolicyCommand,
+        command: crate::commands::trust::policy::PolicyCommand,
     },
     /// Manage cluster secrets (cookies)
     Cookie {

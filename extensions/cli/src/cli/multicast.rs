@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::{ArgGroup, Args};
 
-use super::values::{MethodName, duration, method};
+use crate::values::{MethodName, duration, method};
 
 #[derive(Args, Debug)]
 #[command(next_help_heading = "Many nodes")]

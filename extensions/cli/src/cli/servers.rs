@@ -7,8 +7,8 @@ use clap::builder::FalseyValueParser;
 use clap::{Args, ValueHint};
 use clap_complete::ArgValueCandidates as Names;
 
-use super::values::{MethodName, method, token};
-use crate::complete;
+use crate::cli::complete;
+use crate::values::{MethodName, method, token};
 
 #[derive(Args, Debug)]
 pub(crate) struct DashboardCommand {

@@ -7,8 +7,8 @@ use clap::{Args, Subcommand, ValueHint};
 use clap_complete::ArgValueCandidates as Names;
 use nebula::trust::Role;
 
-use super::values::duration;
-use crate::complete;
+use crate::cli::complete;
+use crate::values::duration;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum CookieCommand {

@@ -12,7 +12,7 @@ use axum::http::header::{COOKIE, LOCATION, SET_COOKIE};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 
-use crate::host_check::is_local_host;
+use crate::http::is_local_host;
 
 /// Name prefix of the HTTP cookie that holds the token. The port is appended, because browsers send
 /// a host's cookies to all of its ports.

@@ -3,7 +3,7 @@
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::fleet::{LeafList, LeafRow, has_hub_tag};
+use crate::commands::inspect::leaves::{LeafList, LeafRow, has_hub_tag};
 use crate::rows::MemberState;
 use crate::survey::ClusterSnapshot;
 

@@ -31,10 +31,10 @@ use self::history::ClusterMetrics;
 use self::jobs::JobsCache;
 use self::summary::{JobChecks, SnapshotCache};
 use crate::cli;
+use crate::commands::serve::gateway::bind;
+use crate::connect::target::TargetCluster;
 use crate::error::{CommandError, CommandResult};
-use crate::locate::TargetCluster;
 use crate::rows::{node_rows, served_rows};
-use crate::serve::bind;
 use crate::survey::{reports, watch_departures};
 
 /// Content Security Policy: the page loads no external resources and runs only its own scripts.
@@ -48,9 +48,28 @@ macro_rules! scripts {
     };
 }
 const SCRIPTS: &[(&str, &str)] = &scripts!(
-    "app", "charts", "data", "dom", "event", "fleet", "format", "graph", "jobs", "layout", "links",
-    "node", "nodes", "overview", "parts", "problems", "route", "search", "service", "tables",
-    "trace", "work"
+    "app",
+    "components/charts",
+    "components/fleet",
+    "components/graph",
+    "components/jobs",
+    "components/layout",
+    "components/links",
+    "components/nodes",
+    "components/parts",
+    "components/problems",
+    "components/tables",
+    "lib/data",
+    "lib/dom",
+    "lib/format",
+    "lib/route",
+    "views/event",
+    "views/node",
+    "views/overview",
+    "views/search",
+    "views/service",
+    "views/trace",
+    "views/work"
 );
 
 /// State shared by all requests.
@@ -148,7 +167,7 @@ async fn get_work(
 }
 
 async fn get_trace(State(dashboard): State<Arc<Dashboard>>, Path(id): Path<String>) -> Response {
-    match crate::trace::parse_id(&id) {
+    match crate::commands::inspect::trace::parse_id(&id) {
         Ok(trace) => Json(work::trace_json(&dashboard.node, trace).await).into_response(),
         Err(error) => (StatusCode::BAD_REQUEST, error).into_response(),
     }

@@ -5,31 +5,15 @@
 //! check has passed (it then has no remedy), or is a *notice*, or a *problem*, which makes the
 //! command fail. The [`Verdict`] groups the findings by their root cause.
 
-mod bridges;
-mod calls;
 mod causes;
-mod changes;
-mod cycles;
+pub(crate) mod cluster;
 mod finding;
-mod hubs;
 mod ids;
-mod jobs;
-mod nodes;
-mod policy;
-mod replicas;
 mod screen;
-mod seeds;
-mod setup;
-mod slots;
-mod symptoms;
-mod timeouts;
 mod tolerance;
+pub(crate) mod traffic;
 mod trust;
 mod verdict;
-pub(crate) mod voters;
-mod warning_rules;
-mod warnings;
-mod work;
 
 use std::collections::BTreeSet;
 use std::net::UdpSocket;
@@ -44,13 +28,13 @@ pub(crate) use self::finding::Finding;
 use self::finding::{passed, problem};
 use self::ids::FindingId;
 pub(crate) use self::ids::{id_parser, list_ids};
-pub(crate) use self::jobs::check_jobs;
+pub(crate) use self::traffic::jobs::check_jobs;
 pub(crate) use self::verdict::Verdict;
 use crate::cli::ClusterOptions;
 use crate::connect::connect;
+use crate::connect::target::TargetCluster;
 use crate::connect::{VERSION_REMEDY, is_version_mismatch};
 use crate::error::{CommandError, CommandResult};
-use crate::locate::TargetCluster;
 use crate::output::{self, Output, join_limited, pluralize};
 use crate::rows::{NodeRow, wait_for_metrics};
 use crate::survey::{Attempts, ClusterSnapshot, note_unannounced_members};
@@ -126,38 +110,38 @@ pub(crate) fn diagnose(
     snapshot: &ClusterSnapshot,
     jobs: Vec<Finding>,
 ) -> Vec<Finding> {
-    let seeds = seeds::check_cli_seeds(&node.mesh().joining().borrow().tried, snapshot);
-    [seeds, bridges::check_bridges(node), run_checks(snapshot), jobs].concat()
+    let seeds = cluster::seeds::check_cli_seeds(&node.mesh().joining().borrow().tried, snapshot);
+    [seeds, cluster::bridges::check_bridges(node), run_checks(snapshot), jobs].concat()
 }
 
 /// Runs all cluster checks. Causes are listed before their symptoms.
 fn run_checks(snapshot: &ClusterSnapshot) -> Vec<Finding> {
     let checks = [
-        nodes::check_responses(snapshot),
-        nodes::check_departures(snapshot),
-        symptoms::check_crash_loops(snapshot),
-        symptoms::check_links(snapshot),
-        nodes::check_load(snapshot),
-        hubs::check_hubs(snapshot),
-        setup::check_names(snapshot),
-        setup::check_addresses(snapshot),
-        setup::check_duplicate_addresses(snapshot),
-        setup::check_versions(snapshot),
-        setup::check_clocks(snapshot),
-        setup::check_contracts(snapshot),
-        setup::check_selectors(snapshot),
-        symptoms::check_signatures(snapshot),
-        setup::check_topology(snapshot),
-        replicas::check_replicas(snapshot),
+        cluster::nodes::check_responses(snapshot),
+        cluster::nodes::check_departures(snapshot),
+        traffic::symptoms::check_crash_loops(snapshot),
+        traffic::symptoms::check_links(snapshot),
+        cluster::nodes::check_load(snapshot),
+        cluster::hubs::check_hubs(snapshot),
+        cluster::setup::check_names(snapshot),
+        cluster::setup::check_addresses(snapshot),
+        cluster::setup::check_duplicate_addresses(snapshot),
+        cluster::setup::check_versions(snapshot),
+        cluster::setup::check_clocks(snapshot),
+        cluster::setup::check_contracts(snapshot),
+        cluster::setup::check_selectors(snapshot),
+        traffic::symptoms::check_signatures(snapshot),
+        cluster::setup::check_topology(snapshot),
+        cluster::replicas::check_replicas(snapshot),
         trust::check_trust(snapshot),
-        policy::check_policy(snapshot),
-        symptoms::check_slow_errors(snapshot),
-        warnings::check_warnings(snapshot),
-        voters::check_voters_in_rollout(snapshot),
-        nodes::check_services(snapshot),
-        cycles::check_cycles(snapshot),
-        calls::check_calls(snapshot),
-        changes::check_changes(snapshot),
+        trust::policy::check_policy(snapshot),
+        traffic::symptoms::check_slow_errors(snapshot),
+        cluster::warnings::check_warnings(snapshot),
+        cluster::voters::check_voters_in_rollout(snapshot),
+        cluster::nodes::check_services(snapshot),
+        traffic::cycles::check_cycles(snapshot),
+        traffic::calls::check_calls(snapshot),
+        traffic::changes::check_changes(snapshot),
     ];
     let mut findings = checks.concat();
     limit_to_evidence(&mut findings, snapshot);

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use super::calls::live_edges;
+use super::traffic::calls::live_edges;
 use crate::output::{join_limited, pluralize};
 use crate::rows::{ServiceHealth, VoterRow, instance_rows};
 use crate::survey::{ClusterSnapshot, reports};

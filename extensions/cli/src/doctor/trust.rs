@@ -9,6 +9,7 @@
 
 mod authorities;
 mod cli_files;
+pub(crate) mod policy;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::SystemTime;

@@ -3,11 +3,11 @@
 
 mod actors;
 mod calls;
-mod edges;
+pub(crate) mod edges;
 mod failing;
 mod incidents;
 mod nodes;
-mod quorums;
+pub(crate) mod quorums;
 mod samples;
 mod services;
 mod work;

@@ -1,25 +1,13 @@
 //! Runs CLI commands against a local cluster.
 
-#[cfg(target_os = "linux")]
-mod bridge;
-#[cfg(target_os = "linux")]
-mod bridge_guide;
+mod calls;
 mod common;
 mod dashboard;
-mod discovery;
 mod doctor_outages;
 mod exclusion;
-mod fleet;
-mod headers;
-mod jobs;
 mod leaves;
-#[cfg(unix)]
-mod lock;
-mod multicast;
+mod network;
 mod operate;
-mod quorums;
-#[cfg(target_os = "linux")]
-mod relays;
 mod script_options;
 #[cfg(unix)]
 mod trust;

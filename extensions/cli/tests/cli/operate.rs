@@ -1,5 +1,10 @@
 //! Commands for operators.
 
+mod jobs;
+#[cfg(unix)]
+mod lock;
+mod quorums;
+
 use nebula_voter::Voter;
 
 use crate::common::{CONTROL_SEQUENCES, Store, TestCluster, visits};

@@ -1,18 +1,18 @@
 // Renders the header and the page for the current URL, every second and after each change.
 
-import { clearHover } from "./charts.js";
-import { pollSummary, abortUnused, keepLive, live, now } from "./data.js";
-import { h, onRedraw, patch, redraw, selectedRange } from "./dom.js";
-import { eventPage, follow } from "./event.js";
-import { duration, exactClock, plural } from "./format.js";
-import { findNode, nodePage } from "./node.js";
-import { overview } from "./overview.js";
-import { problemCount } from "./problems.js";
-import { address, goBack, route, setSearch, startRoutes } from "./route.js";
-import { searchPage } from "./search.js";
-import { servicePage } from "./service.js";
-import { tracePage } from "./trace.js";
-import { workPage } from "./work.js";
+import { clearHover } from "./components/charts.js";
+import { pollSummary, abortUnused, keepLive, live, now } from "./lib/data.js";
+import { h, onRedraw, patch, redraw, selectedRange } from "./lib/dom.js";
+import { eventPage, follow } from "./views/event.js";
+import { duration, exactClock, plural } from "./lib/format.js";
+import { findNode, nodePage } from "./views/node.js";
+import { overview } from "./views/overview.js";
+import { problemCount } from "./components/problems.js";
+import { address, goBack, route, setSearch, startRoutes } from "./lib/route.js";
+import { searchPage } from "./views/search.js";
+import { servicePage } from "./views/service.js";
+import { tracePage } from "./views/trace.js";
+import { workPage } from "./views/work.js";
 
 // Fallback redraw interval, so that ages advance even without live updates.
 const REDRAW_INTERVAL = 1200;

@@ -7,10 +7,10 @@ use serde_json::json;
 
 use super::snapshot;
 use crate::doctor::causes::{Dependencies, Subject, Trouble, UnhealthyWork};
+use crate::doctor::cluster::seeds::check_cli_seeds;
 use crate::doctor::finding::{Finding, notice, passed, problem};
 use crate::doctor::ids::FindingId::{self, CallsFailing, NodeLost};
 use crate::doctor::screen::{render, rows};
-use crate::doctor::seeds::check_cli_seeds;
 use crate::doctor::tolerance::Tolerance;
 use crate::doctor::verdict::Health;
 use crate::doctor::{Verdict, run_checks};

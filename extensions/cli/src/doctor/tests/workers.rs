@@ -20,9 +20,9 @@ use tokio::time::sleep;
 use super::application::{Faults, SECOND};
 use super::postmortems::{WIDTH, verdict};
 use super::quorums::{assert_finds, repeat, snapshot_after};
+use crate::doctor::cluster::voters::check_voters;
 use crate::doctor::screen;
 use crate::doctor::verdict::Health::{self, Degraded, Healthy, Unhealthy};
-use crate::doctor::voters::check_voters;
 use crate::rows::{WorkRow, work_rows};
 use crate::survey::{ClusterSnapshot, reports};
 

@@ -1,0 +1,191 @@
+//! Commands that show nodes, services and their history.
+
+use std::time::Duration;
+
+use nebula::{CallError, Node};
+use serde_json::json;
+
+use crate::commands::inspect::leaves as fleet;
+use crate::error::{CommandError, CommandResult, request_error};
+use crate::output::{self, Output, age, join_limited, pluralize};
+use crate::rows::{
+    MemberState, NodeRow, incident_rows, node_rows, served_rows, service_rows, wait_for_metrics,
+};
+use crate::survey::{query_all, reports};
+
+/// Maximum number of lost nodes whose services are listed below the table.
+const MAX_LOST_NODE_NOTES: usize = 10;
+
+/// Which nodes or services a list includes.
+#[derive(Clone, Copy, Eq, PartialEq)]
+pub(crate) enum ListScope {
+    Live,
+    /// The default. Omits nodes that left gracefully, because scripts wait for them to disappear
+    /// from the list.
+    LiveAndLost,
+    All,
+}
+
+impl ListScope {
+    /// `all` takes precedence, so that it still works when the environment sets `live`.
+    pub(crate) fn new(all: bool, live: bool) -> Self {
+        match (all, live) {
+            (true, _) => Self::All,
+            (false, true) => Self::Live,
+            (false, false) => Self::LiveAndLost,
+        }
+    }
+}
+
+pub(crate) async fn nodes(node: &Node, scope: ListScope, output: Output) -> CommandResult {
+    wait_for_metrics(node).await;
+    let mut nodes = node_rows(node, &node.cluster().history().await.departures);
+    nodes.retain(|node| scope != ListScope::Live || node.is_live());
+    let (mut left, nodes): (Vec<_>, Vec<_>) = nodes
+        .into_iter()
+        .partition(|node| node.state == MemberState::Left && scope != ListScope::All);
+    if output == Output::Json {
+        return output::json(&json!(nodes), output);
+    }
+    let mut headings = vec![
+        "NODE", "STATE", "ADDRESS", "MACHINE", "TAGS", "CPU", "MEMORY", "CALLS/S", "FAILED/S",
+        "QUEUED", "P99", "UP", "VERSION", "ERRORS/S", "RUNNING",
+    ];
+    let optional = [
+        "LINKS", "VERSION", "MEMORY", "P99", "QUEUED", "TAGS", "UP", "CPU", "RUNNING", "GAUGES",
+        "ERRORS/S", "CALLS/S", "FAILED/S",
+    ];
+    headings.extend(nodes.iter().any(|node| node.links_text().is_some()).then_some("LINKS"));
+    headings.extend(nodes.iter().any(|node| !node.gauges.is_empty()).then_some("GAUGES"));
+    let cells = |node: &NodeRow| headings.iter().map(|heading| node.cell(heading)).collect();
+    output::table(&headings, &optional, nodes.iter().map(cells))?;
+    let departed = nodes.iter().filter(|node| !node.is_live() && !node.services.is_empty());
+    for node in departed.take(MAX_LOST_NODE_NOTES) {
+        output::text(&format!("{} served {}", node.name, join_limited(&node.services, 8)))?;
+    }
+    if left.is_empty() {
+        return Ok(());
+    }
+    left.sort_by_key(|node| node.gone_seconds);
+    let names = left.iter().map(|node| format!("{} {}", node.name, node.state_text()));
+    output::text(&format!("{} (`--all` lists them)", join_limited(&Vec::from_iter(names), 2)))
+}
+
+pub(crate) async fn services(node: &Node, scope: ListScope, output: Output) -> CommandResult {
+    let (responses, history) = tokio::join!(query_all(node), node.cluster().history());
+    let mut services = service_rows(served_rows(node), &reports(&responses), &history.departures);
+    services.retain(|row| match scope {
+        ListScope::Live => !row.nodes.is_empty(),
+        ListScope::LiveAndLost => !row.is_retired,
+        ListScope::All => true,
+    });
+    if output == Output::Json {
+        return output::json(&json!(services), output);
+    }
+    let has_quorums = services.iter().any(|row| row.quorum.is_some());
+    let rows = services.into_iter().map(|row| {
+        let nodes = match (join_limited(&row.nodes, 8), row.problem) {
+            (nodes, None) => nodes,
+            (nodes, Some(problem)) if nodes.is_empty() => problem,
+            (nodes, Some(problem)) => format!("{nodes} ({problem})"),
+        };
+        let mut cells = vec![row.service, row.version, row.methods.len().to_string(), nodes];
+        cells.extend(has_quorums.then(|| row.quorum.map(|it| it.summary()).unwrap_or_default()));
+        cells
+    });
+    let mut headings = vec!["SERVICE", "VERSION", "METHODS", "NODES"];
+    headings.extend(has_quorums.then_some("QUORUM"));
+    output::table(&headings, &["METHODS", "VERSION"], rows)
+}
+
+/// Lists the incidents within `since`, newest last, optionally for one node or service only.
+pub(crate) async fn history(
+    node: &Node,
+    subject: Option<&str>,
+    since: Duration,
+    output: Output,
+) -> CommandResult {
+    let (responses, history) = tokio::join!(query_all(node), node.cluster().history());
+    let reports = reports(&responses);
+    let mut incidents = incident_rows(&reports, &history);
+    incidents.retain(|it| {
+        let is_about = |name| it.is_about(name) || it.nodes.iter().any(|node| node == name);
+        u128::from(it.last_ms) <= since.as_millis() && subject.is_none_or(is_about)
+    });
+    incidents.reverse();
+    if reports.len() < responses.len() {
+        eprintln!(
+            "nebula: no response from {}",
+            pluralize(responses.len() - reports.len(), "node")
+        );
+    }
+    if output == Output::Json {
+        return output::json(&json!(incidents), output);
+    }
+    if incidents.is_empty() {
+        let subject = subject.map(|name| format!(" for a node or service named {name}"));
+        return output::text(&format!("no incidents{}", subject.unwrap_or_default()));
+    }
+    let rows = incidents.into_iter().map(|incident| {
+        let duration = match incident.first_ms.saturating_sub(incident.last_ms) / 1000 {
+            0 => String::new(),
+            seconds => age(seconds),
+        };
+        let kind = incident.kind.name().replace('_', " ");
+        vec![age(incident.last_ms / 1000), duration, kind, incident.text]
+    });
+    output::table(&["AGE", "DURATION", "KIND", "MESSAGE"], &["KIND"], rows)
+}
+
+pub(crate) async fn describe(node: &Node, service: &str, output: Output) -> CommandResult {
+    let described = match fleet::leaf_methods(node, service).await {
+        Some(methods) => fleet::describe(node, service, &methods).await,
+        None => node.cluster().describe(service).await,
+    };
+    let description = match described {
+        Ok(description) => description,
+        Err(error @ CallError::NoProvider(_)) => {
+            return Err(no_provider_error(node, service, &error).await);
+        }
+        Err(error) => return Err(request_error(&error)),
+    };
+    match output {
+        Output::Json => output::json(&json!(description), output),
+        Output::Table => {
+            output::line(&description.to_string())?;
+            crate::output::schemas::lines(&description)
+                .iter()
+                .try_for_each(|line| output::line(line))
+        }
+    }
+}
+
+/// Builds the error for a service without a provider, naming its last provider.
+pub(crate) async fn no_provider_error(
+    node: &Node,
+    service: &str,
+    error: &CallError,
+) -> CommandError {
+    if let Some(denial) = node.mesh().ignored_providers(service).first() {
+        return CommandError::Denied(format!("`{service}` has no permitted provider: {denial}"));
+    }
+    let departures = node.cluster().history().await.departures;
+    let former_providers =
+        departures.iter().filter(|departure| departure.services.iter().any(|name| name == service));
+    CommandError::NotRun(
+        match former_providers.min_by_key(|departure| departure.ago).map(NodeRow::departed) {
+            Some(last) => {
+                let name = &last.name;
+                let state = last.state_text();
+                let location = last.location();
+                format!(
+                    "`{service}` has no node; its last provider was {name} at {location} ({state})"
+                )
+            }
+            None if fleet::has_hubs(node) => {
+                format!("{error}\n`nebula nodes --leaves` shows the services of leaves")
+            }
+            None => error.to_string(),
+        },
+    )
+}

@@ -1,0 +1,149 @@
+//! The `events` command, which lists event types or follows one.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use nebula::Node;
+use nebula::pubsub::Pattern;
+use serde::Serialize;
+use serde_json::json;
+use tokio::time::sleep;
+
+use crate::error::{CommandError, CommandResult, request_error};
+use crate::output::{self, Output, join_limited, truncate};
+use crate::rows::{NamedReport, remote_nodes};
+use crate::survey::{query_all, reports};
+
+const CONNECTION_POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// An event type with its publishing and subscribing nodes.
+#[derive(Clone, Debug, Default, Serialize)]
+pub(crate) struct EventRow {
+    pub(crate) published: u64,
+    pub(crate) publishers: Vec<String>,
+    pub(crate) subscribers: Vec<String>,
+}
+
+/// All event types, by name and version.
+pub(crate) fn event_rows(
+    node: &Node,
+    reports: &[NamedReport<'_>],
+) -> BTreeMap<(String, u32), EventRow> {
+    let mut rows = BTreeMap::<_, EventRow>::new();
+    for (publisher, report) in reports {
+        for events in &report.events {
+            let row = rows.entry((events.name.clone(), events.version)).or_default();
+            row.published += events.published;
+            row.publishers.push((*publisher).to_owned());
+        }
+    }
+    for service in node.cluster().services() {
+        let Some(name) = service.strip_prefix("event:") else { continue };
+        // A queue group appends its name after an `@`.
+        let name = name.split('@').next().unwrap_or(name);
+        let (name, version) = match name.rsplit_once(':').map(|(name, text)| (name, text.parse())) {
+            Some((name, Ok(version))) => (name, version),
+            _ => (name, 1),
+        };
+        let row = rows.entry((name.to_owned(), version)).or_default();
+        row.subscribers.extend(
+            node.cluster().instances(&service).into_iter().map(|instance| instance.node_name),
+        );
+    }
+    rows
+}
+
+pub(crate) async fn list(node: &Node, output: Output) -> CommandResult {
+    let rows = event_rows(node, &reports(&query_all(node).await));
+    if output == Output::Json {
+        let rows = rows.into_iter().map(|((name, version), row)| {
+            json!({ "event": name, "version": version, "published": row.published,
+                    "publishers": row.publishers, "subscribers": row.subscribers })
+        });
+        return output::json(&rows.collect(), output);
+    }
+    let rows = rows.into_iter().map(|((name, version), row)| {
+        let publishers = join_limited(&row.publishers, 4);
+        let subscribers = join_limited(&row.subscribers, 4);
+        vec![name, version.to_string(), row.published.to_string(), publishers, subscribers]
+    });
+    output::table(
+        &["EVENT", "VERSION", "PUBLISHED", "PUBLISHERS", "SUBSCRIBERS"],
+        &["VERSION"],
+        rows,
+    )
+}
+
+/// Whether a node has published events of this name.
+pub(crate) async fn is_published(node: &Node, name: &str) -> bool {
+    event_rows(node, &reports(&query_all(node).await)).keys().any(|(known, _)| known == name)
+}
+
+/// Prints one line per event until interrupted.
+pub(crate) async fn follow(
+    node: &Node,
+    name: &str,
+    key: Option<&str>,
+    output: Output,
+) -> CommandResult {
+    if let Some(Err(error)) = key.map(str::parse::<Pattern>) {
+        return Err(CommandError::Usage(format!("invalid `--key`: {error}")));
+    }
+    crate::commands::trust::policy::require_admin(node, "events")?;
+    tokio::select! {
+        result = print_events(node, name, key, output) => result,
+        error = watch_connection(node) => Err(error),
+    }
+}
+
+/// Reports outages, which would look like a pause in the events. Returns when the CLI is excluded.
+async fn watch_connection(node: &Node) -> CommandError {
+    let mut was_connected = true;
+    loop {
+        sleep(CONNECTION_POLL_INTERVAL).await;
+        if let Err(error) = node.mesh().check_certificate() {
+            return CommandError::NoNodeFound(format!("cannot follow events: {error}"));
+        }
+        let is_connected = !remote_nodes(node).is_empty();
+        match (was_connected, is_connected) {
+            (true, false) => {
+                output::note("no node is reachable, so events may be missed; retrying")
+            }
+            (false, true) => output::note("reconnected"),
+            _ => {}
+        }
+        was_connected = is_connected;
+    }
+}
+
+async fn print_events(node: &Node, name: &str, key: Option<&str>, output: Output) -> CommandResult {
+    let mut events = node.cluster().watch_events(name, key);
+    if !is_published(node, name).await {
+        eprintln!("nebula: no node has published `{}` yet; waiting", output::escaped(name));
+    }
+    while output::is_open()
+        && let Some(event) = events.try_next().await.map_err(|error| request_error(&error))?
+    {
+        if event.missed > 0 {
+            eprintln!(
+                "nebula: {} events of {} were missed",
+                event.missed,
+                truncate(&event.publisher, 60)
+            );
+        }
+        match output {
+            Output::Table => {
+                let value = output::escaped(&event.json);
+                output::line(&format!("{}  {value}", truncate(&event.publisher, 60)))?;
+            }
+            Output::Json => {
+                let key = event.key;
+                let publisher = json!(event.publisher);
+                let value = event.json;
+                let line = format!(r#"{{"key":{key},"publisher":{publisher},"value":{value}}}"#);
+                output::json_text(&line, output)?;
+            }
+        }
+    }
+    Ok(())
+}

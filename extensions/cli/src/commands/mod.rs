@@ -1,0 +1,7 @@
+//! The commands, in the groups of `nebula --help`. `doctor` and `dashboard` have their own folders.
+
+pub(crate) mod call;
+pub(crate) mod inspect;
+pub(crate) mod operate;
+pub(crate) mod serve;
+pub(crate) mod trust;

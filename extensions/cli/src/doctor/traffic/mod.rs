@@ -1,0 +1,10 @@
+//! Checks of calls, jobs and other work.
+
+pub(crate) mod calls;
+pub(crate) mod changes;
+pub(crate) mod cycles;
+pub(crate) mod jobs;
+pub(crate) mod slots;
+pub(crate) mod symptoms;
+mod timeouts;
+mod work;

@@ -1,0 +1,4 @@
+//! Options of `nebula call`.
+
+mod headers;
+mod multicast;
