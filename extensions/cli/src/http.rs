@@ -1,5 +1,6 @@
-//! DNS rebinding protection: rejects requests whose `Host` is not this machine.
+//! The listener and the DNS rebinding protection of the dashboard and the gateway.
 //!
+//! A request whose `Host` is not this machine is rejected.
 //! Without the check, another site could resolve its own name to 127.0.0.1, and its pages could
 //! then read the responses of a loopback-only server.
 
@@ -10,6 +11,9 @@ use axum::http::header::HOST;
 use axum::http::{HeaderMap, StatusCode};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
+use tokio::net::TcpListener;
+
+use crate::error::CommandError;
 
 /// Whether the `Host` header is one of this machine's own names.
 pub(crate) fn is_local_host(headers: &HeaderMap, address: SocketAddr) -> bool {
@@ -33,6 +37,15 @@ pub(crate) async fn check_host(
     } else {
         (StatusCode::FORBIDDEN, "invalid Host header: the host must be `localhost`").into_response()
     }
+}
+
+pub(crate) async fn bind(address: SocketAddr) -> Result<TcpListener, CommandError> {
+    let bound = TcpListener::bind(address).await;
+    bound.map_err(|error| {
+        CommandError::NotRun(format!(
+            "cannot listen on {address}: {error}; choose another address with `--listen`"
+        ))
+    })
 }
 
 #[cfg(test)]

@@ -35,13 +35,19 @@ use clap::FromArgMatches as _;
 use macula::discard::Discard as _;
 use nebula::Node;
 
-use self::cli::{Cli, CliCommand};
-use self::connect::connect;
+use self::cli::{Cli, CliCommand, PolicyCommand, complete};
+use self::commands::admin::classify_admin_error;
+use self::commands::inspect::cluster::{self, ListScope};
+use self::commands::inspect::{
+    calls, events, keys, leaves, lookup, routes, top, trace, why, why_from, work,
+};
+use self::commands::operate::{drain, jobs, lock, voters};
+use self::commands::serve::{bridge, gateway, relay};
+use self::commands::trust::{self, issue, policy, revoke};
+use self::commands::{call, context};
+use self::connect::{TargetCluster, connect};
 use self::error::{CommandError, CommandResult};
 use self::output::Output;
-use crate::commands::inspect::cluster::ListScope;
-use crate::commands::trust::policy::PolicyCommand;
-use crate::connect::target::TargetCluster;
 
 /// Suggests `doctor` for the unknown subcommands `status` and `health`, its names in other tools.
 fn suggest_doctor(mut error: clap::Error) -> clap::Error {
@@ -56,7 +62,7 @@ fn suggest_doctor(mut error: clap::Error) -> clap::Error {
 }
 
 fn main() -> ExitCode {
-    crate::cli::complete::complete_if_requested();
+    complete::complete_if_requested();
     let matches =
         cli::command().try_get_matches().unwrap_or_else(|error| suggest_doctor(error).exit());
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
@@ -75,35 +81,35 @@ async fn run(cli: &Cli) -> CommandResult {
 
     // These commands need no cluster, or connect by themselves.
     match &cli.command {
-        CliCommand::Cookie { command } => return crate::commands::trust::cookie(command),
+        CliCommand::Cookie { command } => return trust::cookie(command),
         CliCommand::Ca { command } => {
-            return crate::commands::trust::issue::ca(command, &cli.cluster);
+            return issue::ca(command, &cli.cluster);
         }
         CliCommand::Cert { command } => {
-            return crate::commands::trust::issue::cert(command, &cli.cluster, output);
+            return issue::cert(command, &cli.cluster, output);
         }
         CliCommand::Policy { command: command @ PolicyCommand::Check { live: false, .. } } => {
-            return crate::commands::trust::policy::run(command, None, output);
+            return policy::run(command, None, output);
         }
-        CliCommand::Completions { shell } => return crate::cli::complete::print_script(*shell),
+        CliCommand::Completions { shell } => return complete::print_script(*shell),
         CliCommand::Context { command } => {
-            return crate::connect::context::run(command.as_ref(), &cli.cluster, output);
+            return context::run(command.as_ref(), &cli.cluster, output);
         }
         CliCommand::Jobs(command) if command.is_migration() => {
-            return crate::commands::operate::jobs::print_migration(command);
+            return jobs::print_migration(command);
         }
         CliCommand::Doctor { list_ids: true, .. } => return doctor::list_ids(output),
         CliCommand::Doctor { ignore, verbose, .. } => {
             return doctor::doctor(&cli.cluster, ignore, *verbose, output).await;
         }
-        CliCommand::Relay(relay) => {
-            return crate::commands::serve::gateway::relay(&cli.cluster, relay).await;
+        CliCommand::Relay(options) => {
+            return relay::relay(&cli.cluster, options).await;
         }
         CliCommand::Bridge(options) => {
-            return crate::commands::serve::bridge::run(&cli.cluster, options).await;
+            return bridge::run(&cli.cluster, options).await;
         }
-        CliCommand::Gateway(gateway) => {
-            return crate::commands::serve::gateway::gateway(&cli.cluster, gateway).await;
+        CliCommand::Gateway(options) => {
+            return gateway::gateway(&cli.cluster, options).await;
         }
         _ => {}
     }
@@ -119,8 +125,8 @@ async fn run(cli: &Cli) -> CommandResult {
     let (node, result) = match &cli.command {
         // `lock` forwards signals to its child process.
         CliCommand::Lock(options) => {
-            let node = connect(&target, &crate::commands::operate::lock::node_name()).await?;
-            let result = crate::commands::operate::lock::run(&node, options).await;
+            let node = connect(&target, &lock::node_name()).await?;
+            let result = lock::run(&node, options).await;
             (node, result)
         }
         command => {
@@ -155,94 +161,51 @@ async fn dispatch(
     match command {
         CliCommand::Nodes { leaves: true, name, on, all, .. } => {
             let selector = name.as_deref().map(nebula::nodes::node).or_else(|| on.clone());
-            crate::commands::inspect::leaves::list(
-                node,
-                selector.unwrap_or_else(nebula::Selector::any),
-                *all,
-                output,
-            )
-            .await
+            leaves::list(node, selector.unwrap_or_else(nebula::Selector::any), *all, output).await
         }
-        CliCommand::Nodes { name: Some(name), .. } => {
-            crate::commands::inspect::calls::node_details(node, name, output).await
-        }
+        CliCommand::Nodes { name: Some(name), .. } => calls::node_details(node, name, output).await,
         CliCommand::Nodes { name: None, all, live, .. } => {
-            crate::commands::inspect::cluster::nodes(node, ListScope::new(*all, *live), output)
-                .await
+            cluster::nodes(node, ListScope::new(*all, *live), output).await
         }
         CliCommand::Services { all, live } => {
-            crate::commands::inspect::cluster::services(node, ListScope::new(*all, *live), output)
-                .await
+            cluster::services(node, ListScope::new(*all, *live), output).await
         }
-        CliCommand::Routes { watch: true } if output == Output::Table => {
-            crate::commands::inspect::routes::watch(node).await
-        }
-        CliCommand::Routes { .. } => crate::commands::inspect::routes::routes(node, output),
-        CliCommand::Describe { service } => {
-            crate::commands::inspect::cluster::describe(node, service, output).await
-        }
+        CliCommand::Routes { watch: true } if output == Output::Table => routes::watch(node).await,
+        CliCommand::Routes { .. } => routes::routes(node, output),
+        CliCommand::Describe { service } => cluster::describe(node, service, output).await,
         CliCommand::Why { method, on, from: Some(from) } => {
-            crate::commands::inspect::why_from::why_from(node, method, on.as_ref(), from, output)
-                .await
+            why_from::why_from(node, method, on.as_ref(), from, output).await
         }
-        CliCommand::Work { name } => {
-            crate::commands::inspect::work::work(node, name.as_deref(), output).await
-        }
-        CliCommand::Trace { id } => crate::commands::inspect::trace::trace(node, id, output).await,
-        CliCommand::Calls { service } => {
-            crate::commands::inspect::calls::calls(node, service.as_deref(), output).await
-        }
+        CliCommand::Work { name } => work::work(node, name.as_deref(), output).await,
+        CliCommand::Trace { id } => trace::trace(node, id, output).await,
+        CliCommand::Calls { service } => calls::calls(node, service.as_deref(), output).await,
         CliCommand::Why { method, on, from: None } => {
-            crate::commands::inspect::why::why(node, method, on.as_ref(), output).await
+            why::why(node, method, on.as_ref(), output).await
         }
-        CliCommand::Call(call) => crate::commands::call::call(node, call, output).await,
+        CliCommand::Call(call) => call::call(node, call, output).await,
         CliCommand::Events { name: Some(name), key } => {
-            crate::commands::inspect::events::follow(node, name, key.as_deref(), output).await
+            events::follow(node, name, key.as_deref(), output).await
         }
-        CliCommand::Events { name: None, .. } => {
-            crate::commands::inspect::events::list(node, output).await
-        }
-        CliCommand::Jobs(command) => {
-            crate::commands::operate::jobs::jobs(node, command, output).await
-        }
-        CliCommand::Keys(options) => {
-            crate::commands::inspect::keys::keys(node, options, output).await
-        }
-        CliCommand::Lookup { key } => {
-            crate::commands::inspect::lookup::lookup(node, key, output).await
-        }
-        CliCommand::Locks => crate::commands::operate::voters::locks(node, output).await,
-        CliCommand::Voters { command } => {
-            crate::commands::operate::voters::voters(node, command.as_ref(), output).await
-        }
+        CliCommand::Events { name: None, .. } => events::list(node, output).await,
+        CliCommand::Jobs(command) => jobs::jobs(node, command, output).await,
+        CliCommand::Keys(options) => keys::keys(node, options, output).await,
+        CliCommand::Lookup { key } => lookup::lookup(node, key, output).await,
+        CliCommand::Locks => voters::locks(node, output).await,
+        CliCommand::Voters { command } => voters::voters(node, command.as_ref(), output).await,
         CliCommand::History { about, since } => {
-            crate::commands::inspect::cluster::history(node, about.as_deref(), *since, output).await
+            cluster::history(node, about.as_deref(), *since, output).await
         }
-        CliCommand::Drain(options) => {
-            crate::commands::operate::drain::drain(node, options, output).await
+        CliCommand::Drain(options) => drain::drain(node, options, output).await,
+        CliCommand::Resume(nodes) => drain::resume(node, nodes, output).await,
+        CliCommand::Forget { nodes } => drain::forget(node, nodes, output).await,
+        CliCommand::Revoke(options) => revoke::revoke(node, options, output).await,
+        CliCommand::Reclaim => {
+            drain::reclaim(node, output).await.map_err(|error| classify_admin_error(node, error))
         }
-        CliCommand::Resume(nodes) => {
-            crate::commands::operate::drain::resume(node, nodes, output).await
-        }
-        CliCommand::Forget { nodes } => {
-            crate::commands::operate::drain::forget(node, nodes, output).await
-        }
-        CliCommand::Revoke(options) => {
-            crate::commands::trust::revoke::revoke(node, options, output).await
-        }
-        CliCommand::Reclaim => crate::commands::operate::drain::reclaim(node, output)
-            .await
-            .map_err(|error| crate::commands::trust::policy::classify_admin_error(node, error)),
-        CliCommand::Policy { command } => {
-            crate::commands::trust::policy::run(command, Some(node), output)
-        }
-        CliCommand::Top if output == Output::Table => {
-            crate::commands::inspect::top::top(node).await
-        }
+        CliCommand::Policy { command } => policy::run(command, Some(node), output),
+        CliCommand::Top if output == Output::Table => top::top(node).await,
         // A single snapshot, for scripts.
-        CliCommand::Top => {
-            crate::commands::inspect::cluster::nodes(node, ListScope::LiveAndLost, output).await
-        }
+        CliCommand::Top => cluster::nodes(node, ListScope::LiveAndLost, output).await,
         CliCommand::Dashboard(dashboard) => dashboard::dashboard(node, target, dashboard).await,
         // Already handled by the caller.
         CliCommand::Doctor { .. }

@@ -1,8 +1,10 @@
-//! Parsers for option values.
+//! Parsers and completions for option values.
 
 use std::time::Duration;
 
+use clap_complete::CompletionCandidate;
 use macula::identity::{Cookie, Realm};
+use nebula::call::TraceContext;
 
 /// Maximum duration that an option accepts.
 const MAX_DURATION: Duration = Duration::from_secs(366 * 24 * 3600);
@@ -59,6 +61,22 @@ pub(crate) fn duration(text: &str) -> Result<Duration, &'static str> {
     let time = nebula_util::duration::parse(&[text, unit].concat());
     let time = time.ok().filter(|time| *time <= MAX_DURATION);
     time.ok_or("expected a duration of at most one year, such as `500ms`, `30s`, `15m` or `2h`")
+}
+
+/// Drops unsafe names: they come from other nodes, and some shells insert candidates unescaped.
+pub(crate) fn candidates(mut names: Vec<String>) -> Vec<CompletionCandidate> {
+    names.retain(|name| name.chars().all(|c| c.is_alphanumeric() || "-_.@/".contains(c)));
+    names.sort();
+    names.dedup();
+    names.into_iter().map(CompletionCandidate::new).collect()
+}
+
+/// Parses a trace id or a whole `traceparent`.
+pub(crate) fn trace_id(text: &str) -> Result<TraceContext, String> {
+    let text = text.trim().to_ascii_lowercase();
+    text.parse().or_else(|_| format!("00-{text}-0000000000000001-01").parse()).map_err(|_| {
+        "expected the 32 hexadecimal digits of a trace id, not all zero; `nebula work NAME` lists some".to_owned()
+    })
 }
 
 #[cfg(test)]

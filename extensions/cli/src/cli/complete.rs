@@ -10,15 +10,13 @@ use macula::discard::Discard as _;
 use nebula::Node;
 use tokio::time::timeout;
 
-use crate::cli::Cli;
-use crate::commands::inspect::events::event_rows;
-use crate::connect::connect;
-use crate::connect::context::ContextDir;
-use crate::connect::target::TargetCluster;
+use super::Cli;
+use crate::connect::{TargetCluster, connect};
 use crate::error::{CommandError, CommandResult};
 use crate::output;
-use crate::rows::{remote_nodes, served_rows, voter_rows};
+use crate::rows::{event_rows, remote_nodes, served_rows, voter_rows};
 use crate::survey::{query_all, reports};
+use crate::values::candidates;
 
 /// The environment variable that the completion script sets to request completions.
 const COMPLETE_VARIABLE: &str = "NEBULA_COMPLETE";
@@ -84,10 +82,6 @@ pub(crate) fn events() -> Vec<CompletionCandidate> {
     })
 }
 
-pub(crate) fn contexts() -> Vec<CompletionCandidate> {
-    candidates(ContextDir::open().map(|contexts| contexts.names()).unwrap_or_default())
-}
-
 /// Fetches names from the cluster that the command line selects. Returns an empty list on any
 /// failure.
 fn from_cluster(names: impl AsyncFnOnce(&Node) -> Vec<String>) -> Vec<CompletionCandidate> {
@@ -116,12 +110,4 @@ fn cluster_options(mut words: impl Iterator<Item = String>) -> Vec<String> {
         }
     }
     command
-}
-
-/// Drops unsafe names: they come from other nodes, and some shells insert candidates unescaped.
-fn candidates(mut names: Vec<String>) -> Vec<CompletionCandidate> {
-    names.retain(|name| name.chars().all(|c| c.is_alphanumeric() || "-_.@/".contains(c)));
-    names.sort();
-    names.dedup();
-    names.into_iter().map(CompletionCandidate::new).collect()
 }

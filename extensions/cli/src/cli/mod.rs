@@ -4,17 +4,20 @@
 //! user. `add = Names::new(..)` gives an argument its shell completions. A new command also needs a
 //! group in `help.rs`, and examples in `examples.rs`.
 
+mod bridge;
+mod call;
 pub(crate) mod complete;
 mod examples;
 mod help;
 pub(crate) mod inventory;
+pub(crate) mod jobs;
 mod multicast;
+mod operate;
 mod servers;
 #[cfg(test)]
 mod tests;
 mod trust;
 
-use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -22,18 +25,18 @@ use clap::builder::FalseyValueParser;
 use clap::{Args, Parser, Subcommand, ValueHint};
 use clap_complete::{ArgValueCandidates as Names, Shell};
 
+pub(crate) use self::bridge::BridgeCommand;
+pub(crate) use self::call::CallCommand;
 pub(crate) use self::help::command;
+use self::jobs::JobsCommand;
 pub(crate) use self::multicast::{MulticastOptions, QuorumSize};
-pub(crate) use self::servers::{DashboardCommand, GatewayCommand, NodeOptions, RelayCommand};
+pub(crate) use self::operate::{DrainCommand, LockCommand, NodeSelection, VotersCommand};
+pub(crate) use self::servers::{DashboardCommand, GatewayCommand, RelayCommand};
 pub(crate) use self::trust::{
-    CaCommand, CaOption, CertCommand, CookieCommand, RevokeCommand, Validity,
+    CaCommand, CaOption, CertCommand, CookieCommand, PolicyCommand, RevokeCommand, Validity,
 };
-use crate::cli::complete;
-use crate::cli::inventory;
-use crate::cli::inventory::Inventory;
-use crate::commands::operate::jobs::JobsCommand;
-pub(crate) use crate::values::{MethodName, context_name, realm, seed};
-use crate::values::{duration, method};
+use crate::connect::{ClusterOptions, context};
+use crate::values::{MethodName, context_name, duration, method, trace_id};
 
 /// Inspect and operate a nebula cluster, and call its services
 #[derive(Debug, Parser)]
@@ -49,28 +52,6 @@ pub(crate) struct Cli {
     pub(crate) table: bool,
     #[command(subcommand)]
     pub(crate) command: CliCommand,
-}
-
-/// Options that select the cluster.
-#[derive(Args, Debug)]
-pub(crate) struct ClusterOptions {
-    /// Realm of the cluster; optional if all nodes on this machine share one realm
-    #[arg(long, global = true, env = "NEBULA_REALM", value_parser = realm)]
-    pub(crate) realm: Option<String>,
-    /// Address of a node to connect to, instead of the nodes on this machine (repeatable)
-    #[arg(long = "seed", global = true, value_name = "HOST:PORT", value_parser = seed)]
-    pub(crate) seeds: Vec<String>,
-    /// Saved context to use; see `nebula context`
-    #[arg(long, global = true, env = "NEBULA_CONTEXT", value_name = "NAME")]
-    #[arg(add = Names::new(complete::contexts))]
-    pub(crate) context: Option<String>,
-    /// Directory with the certificate to connect with, if the cluster requires one
-    #[arg(long, global = true, value_name = "DIR", value_hint = ValueHint::DirPath)]
-    pub(crate) certs: Option<PathBuf>,
-    /// Maximum time to wait for a node, such as `10s` or `2m`
-    #[arg(long, global = true, value_name = "DURATION", default_value = "5s")]
-    #[arg(value_parser = duration)]
-    pub(crate) connect_timeout: Duration,
 }
 
 #[derive(Debug, Subcommand)]
@@ -227,7 +208,7 @@ pub(crate) enum CliCommand {
     /// A call outside any trace has an id of its own, so its waterfall has one row.
     Trace {
         /// Trace id from `doctor`, `work NAME`, `call --trace` or the header `nebula-trace-id`
-        #[arg(value_parser = crate::commands::inspect::trace::parse_id)]
+        #[arg(value_parser = trace_id)]
         id: nebula::call::TraceContext,
     },
     /// List running and recently failed calls
@@ -323,11 +304,11 @@ pub(crate) enum CliCommand {
     /// The bridge joins this cluster and an outer realm that only bridges join. Set the secret of
     /// the outer realm in NEBULA_OUTER_COOKIE or with `--outer-cookie-file`, or use `--outer-certs`.
     /// Only the services and events that you export or import are forwarded.
-    Bridge(Box<crate::commands::serve::bridge::BridgeCommand>),
+    Bridge(Box<BridgeCommand>),
     /// Validate an access policy
     Policy {
         #[command(subcommand)]
-        command: crate::commands::trust::policy::PolicyCommand,
+        command: PolicyCommand,
     },
     /// Manage cluster secrets (cookies)
     Cookie {
@@ -364,62 +345,6 @@ pub(crate) enum CliCommand {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct CallCommand {
-    /// Service and method, such as `Users.find`
-    #[arg(value_parser = method, add = Names::new(complete::methods))]
-    pub(crate) method: MethodName,
-    /// Arguments: by name (`id=42`), by position (`42`), or as one JSON object or array
-    pub(crate) arguments: Vec<String>,
-    /// Timeout of the call, such as `500ms` or `2s`
-    #[arg(long, value_name = "DURATION", value_parser = duration)]
-    pub(crate) timeout: Option<Duration>,
-    /// Call only nodes that match this selector, such as `&db`
-    #[arg(long, value_name = "SELECTOR")]
-    pub(crate) on: Option<nebula::Selector>,
-    /// Call only the nodes with these comma-separated full names, in this order
-    #[arg(long, value_name = "NAMES", value_delimiter = ',', conflicts_with_all = ["on", "key"])]
-    among: Vec<String>,
-    /// Like `--among`, with one name per line of this file, or of stdin for `-`
-    ///
-    /// The file is UTF-8 or UTF-16, and names may be quoted. Start a header row with `#` to skip
-    /// it.
-    #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
-    #[arg(value_parser = inventory::read, conflicts_with_all = ["among", "on", "key"])]
-    among_file: Option<Inventory>,
-    /// Call leaves, or never call them with `--leaves=false` [default: if only leaves are known to
-    /// provide the service]
-    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true)]
-    #[arg(default_missing_value = "true", conflicts_with = "key")]
-    pub(crate) leaves: Option<bool>,
-    /// Key of the actor to call, if the service is keyed
-    #[arg(long, conflicts_with = "on")]
-    pub(crate) key: Option<String>,
-    /// Send this request header, such as `tenant=acme`; can be repeated
-    #[arg(long = "header", value_name = "NAME=VALUE", value_parser = header)]
-    pub(crate) headers: Vec<(String, String)>,
-    /// Record all work that the call causes, and print the id for `nebula trace`
-    #[arg(long)]
-    pub(crate) trace: bool,
-    #[command(flatten)]
-    pub(crate) multicast: MulticastOptions,
-}
-
-/// Parses `NAME=VALUE`. Names are case-insensitive, as in HTTP.
-fn header(text: &str) -> Result<(String, String), String> {
-    let (name, value) = text.split_once('=').ok_or("expected NAME=VALUE, such as `tenant=acme`")?;
-    let name = name.to_ascii_lowercase();
-    macula::rpc::Headers::new().insert(&name, value).map_err(|error| error.to_string())?;
-    Ok((name, value.to_owned()))
-}
-
-impl CallCommand {
-    /// The names from `--among` or `--among-file`. Empty if neither is given.
-    pub(crate) fn among(&self) -> &[String] {
-        self.among_file.as_ref().map_or(&self.among, |inventory| &inventory.0)
-    }
-}
-
-#[derive(Args, Debug)]
 pub(crate) struct KeysCommand {
     /// Service name
     #[arg(add = Names::new(complete::services))]
@@ -430,81 +355,6 @@ pub(crate) struct KeysCommand {
     #[arg(long, value_name = "N", default_value_t = 20)]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=1000))]
     pub(crate) limit: u32,
-}
-
-#[derive(Debug, Subcommand)]
-pub(crate) enum VotersCommand {
-    /// Add nodes to the Raft group; each must already run a voter
-    Add {
-        /// Node names
-        #[arg(required = true, add = Names::new(complete::voters))]
-        nodes: Vec<String>,
-    },
-    /// Remove voters from the Raft group
-    Remove {
-        /// Node names
-        #[arg(required = true, add = Names::new(complete::voters))]
-        nodes: Vec<String>,
-    },
-    /// Replace one voter with another
-    Replace {
-        /// Voter to remove
-        #[arg(add = Names::new(complete::voters))]
-        old: String,
-        /// Node to add, which must run a voter; repeat the name if a voter lost its data directory
-        #[arg(add = Names::new(complete::voters))]
-        new: String,
-    },
-    /// Continue with the surviving voters after the permanent loss of a majority
-    Recover {
-        /// Perform the recovery; without this flag, only its consequences are printed
-        #[arg(long)]
-        force: bool,
-    },
-}
-
-#[derive(Args, Debug)]
-pub(crate) struct LockCommand {
-    /// Lock name
-    pub(crate) name: String,
-    /// Exit immediately if the lock is already held
-    #[arg(long, short, conflicts_with = "timeout")]
-    pub(crate) no_wait: bool,
-    /// Maximum time to wait for the lock, such as `30s` or `15m`; 0 means `--no-wait`
-    #[arg(long, value_name = "DURATION", value_parser = duration)]
-    pub(crate) timeout: Option<Duration>,
-    /// Minimum time to hold the lock, so that a late cron job on another machine does not run the
-    /// command again
-    #[arg(long, value_name = "DURATION", value_parser = duration)]
-    pub(crate) at_least: Option<Duration>,
-    /// Command to run; it receives the fencing token in NEBULA_LOCK_TOKEN
-    #[arg(last = true, required = true, value_hint = ValueHint::CommandName)]
-    pub(crate) command: Vec<OsString>,
-}
-
-#[derive(Args, Debug)]
-pub(crate) struct NodeSelection {
-    /// Node name or id
-    #[arg(add = Names::new(complete::nodes), required_unless_present = "on")]
-    pub(crate) node: Option<String>,
-    /// Select all live nodes that match this selector, such as `&rack-2`, instead of naming a node
-    ///
-    /// The nodes are processed one at a time, and the command stops at the first failure. It then
-    /// exits with 6 if it has already changed other nodes.
-    #[arg(long, value_name = "SELECTOR", conflicts_with = "node")]
-    pub(crate) on: Option<nebula::Selector>,
-}
-
-#[derive(Args, Debug)]
-pub(crate) struct DrainCommand {
-    #[command(flatten)]
-    pub(crate) nodes: NodeSelection,
-    /// Maximum time to wait for the calls in flight on each node, such as `90s` or `15m`
-    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = duration)]
-    pub(crate) timeout: Duration,
-    /// Drain even if that leaves a service without a provider or a quorum
-    #[arg(long)]
-    pub(crate) force: bool,
 }
 
 #[derive(Debug, Subcommand)]
@@ -523,13 +373,13 @@ pub(crate) enum ContextCommand {
     /// Set the current context, for commands that do not select a cluster
     Use {
         /// Context name; omit it to use the nodes on this machine again
-        #[arg(add = Names::new(complete::contexts))]
+        #[arg(add = Names::new(context::completions))]
         name: Option<String>,
     },
     /// Remove a context and its cluster secret
     Remove {
         /// Context name
-        #[arg(add = Names::new(complete::contexts))]
+        #[arg(add = Names::new(context::completions))]
         name: String,
     },
 }

@@ -1,13 +1,13 @@
 //! Options of the commands that run a server.
 
 use std::net::SocketAddr;
-use std::path::PathBuf;
 
+use clap::Args;
 use clap::builder::FalseyValueParser;
-use clap::{Args, ValueHint};
 use clap_complete::ArgValueCandidates as Names;
 
-use crate::cli::complete;
+use super::complete;
+use crate::connect::NodeOptions;
 use crate::values::{MethodName, method, token};
 
 #[derive(Args, Debug)]
@@ -103,15 +103,4 @@ pub(crate) struct RelayCommand {
     pub(crate) max_leaves: Option<u32>,
     #[command(flatten)]
     pub(crate) node: NodeOptions,
-}
-
-/// Options of the commands that join the cluster as a visible node.
-#[derive(Args, Debug)]
-pub(crate) struct NodeOptions {
-    /// Node name
-    #[arg(long)]
-    pub(crate) name: Option<String>,
-    /// File with the node's private key; created if it does not exist
-    #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
-    pub(crate) identity: Option<PathBuf>,
 }

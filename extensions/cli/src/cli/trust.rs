@@ -7,7 +7,7 @@ use clap::{Args, Subcommand, ValueHint};
 use clap_complete::ArgValueCandidates as Names;
 use nebula::trust::Role;
 
-use crate::cli::complete;
+use super::complete;
 use crate::values::duration;
 
 #[derive(Debug, Subcommand)]
@@ -137,4 +137,22 @@ fn time(text: &str) -> Result<SystemTime, &'static str> {
     let seconds = time.and_then(|time| u64::try_from(time.as_second()).ok());
     let seconds = seconds.ok_or("expected a time with a zone, such as `2027-01-31T09:30:00Z`")?;
     Ok(SystemTime::UNIX_EPOCH + std::time::Duration::from_secs(seconds))
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum PolicyCommand {
+    /// Validate a policy file, and print its mode and the fingerprint that `doctor` shows
+    Check {
+        /// The file
+        #[arg(default_value = "policy.toml")]
+        file: PathBuf,
+        /// Fail if a rule can never match
+        #[arg(long)]
+        strict: bool,
+        /// Also find misspelled services, methods and events, by connecting to the cluster
+        ///
+        /// A name counts as misspelled if it resembles one in the cluster.
+        #[arg(long)]
+        live: bool,
+    },
 }

@@ -1,6 +1,8 @@
 //! The commands, in the groups of `nebula --help`. `doctor` and `dashboard` have their own folders.
 
+pub(crate) mod admin;
 pub(crate) mod call;
+pub(crate) mod context;
 pub(crate) mod inspect;
 pub(crate) mod operate;
 pub(crate) mod serve;

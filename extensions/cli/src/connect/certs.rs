@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use nebula::NodeBuilder;
 use nebula::trust::{Certificate, SpiffeId};
 
-use crate::cli::ClusterOptions;
+use super::ClusterOptions;
 use crate::error::CommandError;
 
 pub(crate) const CERTS_VARIABLE: &str = "MACULA_CERTS";

@@ -2,8 +2,9 @@
 
 mod certs;
 pub(crate) mod context;
+mod options;
 mod processes;
-pub(crate) mod target;
+mod target;
 
 use std::net::{Ipv6Addr, SocketAddr};
 use std::time::Duration;
@@ -16,8 +17,9 @@ use nebula::trust::TrustError;
 use nebula::{Node, NodeBuilder};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::cli::NodeOptions;
-use crate::connect::target::{SEEDS_VARIABLE, TargetCluster};
+pub(crate) use self::certs::CliCertificate;
+pub(crate) use self::options::{ClusterOptions, NodeOptions};
+pub(crate) use self::target::{COOKIE_VARIABLE, DEFAULT_REALM, SEEDS_VARIABLE, TargetCluster};
 use crate::error::CommandError;
 use crate::output::join_limited;
 use crate::rows::remote_nodes;

@@ -12,7 +12,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use super::certs::CERTS_VARIABLE;
-use super::target::{COOKIE_VARIABLE, DEFAULT_REALM};
+use super::{COOKIE_VARIABLE, DEFAULT_REALM};
 
 /// Maximum number of bytes read from the environment of a process, and from its files.
 const MAX_ENVIRONMENT_BYTES: u64 = 1 << 20;

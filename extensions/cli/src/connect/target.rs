@@ -5,10 +5,10 @@ use std::env;
 use std::path::PathBuf;
 use std::time::Duration;
 
-pub(crate) use super::certs::CliCertificate;
+use super::ClusterOptions;
+use super::certs::CliCertificate;
 use super::context::{Context, ContextDir};
 use super::processes::NodeProcess;
-use crate::cli::ClusterOptions;
 use crate::error::CommandError;
 use crate::output::join_limited;
 

@@ -3,9 +3,8 @@
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::commands::inspect::leaves::{LeafList, LeafRow, has_hub_tag};
 use crate::rows::MemberState;
-use crate::survey::ClusterSnapshot;
+use crate::survey::{ClusterSnapshot, LeafList, LeafRow, has_hub_tag};
 
 /// Maximum number of leaves in a response.
 const MAX_LEAVES: usize = 200;

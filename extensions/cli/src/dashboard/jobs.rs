@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-use crate::commands::operate::jobs::fetch_counts;
+use crate::survey::jobs::fetch_counts;
 
 /// How long a response is cached for all browsers, since counting scans the whole table.
 const CACHE_TTL: Duration = Duration::from_secs(4);

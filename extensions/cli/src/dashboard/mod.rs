@@ -31,11 +31,12 @@ use self::history::ClusterMetrics;
 use self::jobs::JobsCache;
 use self::summary::{JobChecks, SnapshotCache};
 use crate::cli;
-use crate::commands::serve::gateway::bind;
-use crate::connect::target::TargetCluster;
+use crate::connect::TargetCluster;
 use crate::error::{CommandError, CommandResult};
+use crate::http::bind;
 use crate::rows::{node_rows, served_rows};
 use crate::survey::{reports, watch_departures};
+use crate::values::trace_id;
 
 /// Content Security Policy: the page loads no external resources and runs only its own scripts.
 const CSP: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \
@@ -167,7 +168,7 @@ async fn get_work(
 }
 
 async fn get_trace(State(dashboard): State<Arc<Dashboard>>, Path(id): Path<String>) -> Response {
-    match crate::commands::inspect::trace::parse_id(&id) {
+    match trace_id(&id) {
         Ok(trace) => Json(work::trace_json(&dashboard.node, trace).await).into_response(),
         Err(error) => (StatusCode::BAD_REQUEST, error).into_response(),
     }

@@ -14,10 +14,10 @@ use tokio::sync::Mutex;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
 
-use crate::commands::inspect::events::event_rows;
 use crate::doctor::{Finding, Verdict, check_jobs, diagnose};
 use crate::rows::{
-    actor_rows, failure_rows, graph_rows, incident_rows, instance_rows, method_rows, work_rows,
+    actor_rows, event_rows, failure_rows, graph_rows, incident_rows, instance_rows, method_rows,
+    work_rows,
 };
 use crate::survey::{Attempts, ClusterSnapshot, reports};
 

@@ -16,10 +16,10 @@ use nebula::diagnostics::{FailureCause, WorkKind};
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use crate::commands::inspect::trace::ClusterSamples;
 use crate::rows::{
     ClusterWork, NamedReport, WorkRow, cluster_work, edges, example_rows, waterfall,
 };
+use crate::survey::ClusterSamples;
 
 const MAX_EDGES: usize = 100;
 

@@ -2,8 +2,8 @@
 
 use serde::Serialize;
 
-use super::causes::Subject;
 use super::ids::{FindingId, check_id};
+use super::subject::Subject;
 
 /// The result of one check.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize)]

@@ -12,7 +12,7 @@ macro_rules! finding_ids {
     ($($check:literal { $($variant:ident = $id:literal: $help:literal,)* })*) => {
         /// A condition that a check can report.
         #[derive(Clone, Copy, Debug)]
-        pub(super) enum FindingId {
+        pub(crate) enum FindingId {
             $($($variant,)*)*
         }
 

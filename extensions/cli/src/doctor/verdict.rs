@@ -8,8 +8,9 @@ use std::collections::BTreeSet;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::causes::{Dependencies, Subject};
+use super::causes::Dependencies;
 use super::finding::Finding;
+use super::subject::Subject;
 use super::tolerance::Tolerance;
 use crate::output::pluralize;
 use crate::survey::ClusterSnapshot;

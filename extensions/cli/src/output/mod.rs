@@ -6,7 +6,7 @@ pub(crate) mod tui;
 
 use std::borrow::Cow;
 use std::cmp::Ordering;
-use std::io::{self, IsTerminal, Write as _};
+use std::io::{self, IsTerminal as _, Write as _};
 use std::sync::OnceLock;
 
 use macula::text::{Safe, is_hidden};

@@ -4,6 +4,7 @@
 mod actors;
 mod calls;
 pub(crate) mod edges;
+mod events;
 mod failing;
 mod incidents;
 mod nodes;
@@ -19,6 +20,7 @@ use serde::{Serialize, Serializer};
 pub(crate) use self::actors::{ActorRow, actor_rows, sort_actors};
 pub(crate) use self::calls::{failure_rows, method_rows, running_rows};
 pub(crate) use self::edges::{Edge, edges, graph_rows};
+pub(crate) use self::events::event_rows;
 pub(crate) use self::failing::{FailingWork, failing_providers};
 pub(crate) use self::incidents::{IncidentRow, incident_rows};
 #[cfg(test)]

@@ -14,10 +14,11 @@ use serde_json::value::RawValue;
 use self::results::Results;
 use self::rollout::Rollout;
 use self::targets::Targets;
-use crate::cli::{CallCommand, MethodName, MulticastOptions, QuorumSize};
-use crate::commands::inspect::leaves::check_complete;
+use crate::cli::{CallCommand, MulticastOptions, QuorumSize};
 use crate::error::{CommandError, CommandResult};
 use crate::output::{self, Output, join_limited, natural_order, pluralize};
+use crate::survey::check_complete;
+use crate::values::MethodName;
 
 type Json = Box<RawValue>;
 type Request<'a> = RawCall<'a, Json>;

@@ -2,16 +2,16 @@
 
 use std::time::Duration;
 
+use nebula::nodes::ServiceDescription;
 use nebula::{CallError, Node};
-use serde_json::json;
+use serde_json::{Value, json};
 
-use crate::commands::inspect::leaves as fleet;
-use crate::error::{CommandError, CommandResult, request_error};
+use crate::error::{CommandResult, request_error};
 use crate::output::{self, Output, age, join_limited, pluralize};
 use crate::rows::{
     MemberState, NodeRow, incident_rows, node_rows, served_rows, service_rows, wait_for_metrics,
 };
-use crate::survey::{query_all, reports};
+use crate::survey::{leaf_methods, no_provider_error, query_all, reports};
 
 /// Maximum number of lost nodes whose services are listed below the table.
 const MAX_LOST_NODE_NOTES: usize = 10;
@@ -138,8 +138,8 @@ pub(crate) async fn history(
 }
 
 pub(crate) async fn describe(node: &Node, service: &str, output: Output) -> CommandResult {
-    let described = match fleet::leaf_methods(node, service).await {
-        Some(methods) => fleet::describe(node, service, &methods).await,
+    let described = match leaf_methods(node, service).await {
+        Some(methods) => describe_on_leaf(node, service, &methods).await,
         None => node.cluster().describe(service).await,
     };
     let description = match described {
@@ -160,32 +160,16 @@ pub(crate) async fn describe(node: &Node, service: &str, output: Output) -> Comm
     }
 }
 
-/// Builds the error for a service without a provider, naming its last provider.
-pub(crate) async fn no_provider_error(
+/// Asks any leaf. The request is addressed to a method, and the policy may grant only some.
+async fn describe_on_leaf(
     node: &Node,
     service: &str,
-    error: &CallError,
-) -> CommandError {
-    if let Some(denial) = node.mesh().ignored_providers(service).first() {
-        return CommandError::Denied(format!("`{service}` has no permitted provider: {denial}"));
-    }
-    let departures = node.cluster().history().await.departures;
-    let former_providers =
-        departures.iter().filter(|departure| departure.services.iter().any(|name| name == service));
-    CommandError::NotRun(
-        match former_providers.min_by_key(|departure| departure.ago).map(NodeRow::departed) {
-            Some(last) => {
-                let name = &last.name;
-                let state = last.state_text();
-                let location = last.location();
-                format!(
-                    "`{service}` has no node; its last provider was {name} at {location} ({state})"
-                )
-            }
-            None if fleet::has_hubs(node) => {
-                format!("{error}\n`nebula nodes --leaves` shows the services of leaves")
-            }
-            None => error.to_string(),
-        },
-    )
+    methods: &[String],
+) -> Result<ServiceDescription, CallError> {
+    let is_denied = |method: &&String| {
+        let needed = node.mesh().permission_to_call(service, method);
+        needed.is_some_and(|it| !node.mesh().is_granted(node.id(), it))
+    };
+    let method = methods.iter().min_by_key(is_denied).map_or("", String::as_str);
+    nebula::extend::inspect::describe(node.call_raw(service, method, Value::Null).leaves()).await
 }

@@ -1,57 +1,19 @@
 //! The `events` command, which lists event types or follows one.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use nebula::Node;
 use nebula::pubsub::Pattern;
-use serde::Serialize;
 use serde_json::json;
 use tokio::time::sleep;
 
+use crate::commands::admin::require_admin;
 use crate::error::{CommandError, CommandResult, request_error};
 use crate::output::{self, Output, join_limited, truncate};
-use crate::rows::{NamedReport, remote_nodes};
+use crate::rows::{event_rows, remote_nodes};
 use crate::survey::{query_all, reports};
 
 const CONNECTION_POLL_INTERVAL: Duration = Duration::from_secs(1);
-
-/// An event type with its publishing and subscribing nodes.
-#[derive(Clone, Debug, Default, Serialize)]
-pub(crate) struct EventRow {
-    pub(crate) published: u64,
-    pub(crate) publishers: Vec<String>,
-    pub(crate) subscribers: Vec<String>,
-}
-
-/// All event types, by name and version.
-pub(crate) fn event_rows(
-    node: &Node,
-    reports: &[NamedReport<'_>],
-) -> BTreeMap<(String, u32), EventRow> {
-    let mut rows = BTreeMap::<_, EventRow>::new();
-    for (publisher, report) in reports {
-        for events in &report.events {
-            let row = rows.entry((events.name.clone(), events.version)).or_default();
-            row.published += events.published;
-            row.publishers.push((*publisher).to_owned());
-        }
-    }
-    for service in node.cluster().services() {
-        let Some(name) = service.strip_prefix("event:") else { continue };
-        // A queue group appends its name after an `@`.
-        let name = name.split('@').next().unwrap_or(name);
-        let (name, version) = match name.rsplit_once(':').map(|(name, text)| (name, text.parse())) {
-            Some((name, Ok(version))) => (name, version),
-            _ => (name, 1),
-        };
-        let row = rows.entry((name.to_owned(), version)).or_default();
-        row.subscribers.extend(
-            node.cluster().instances(&service).into_iter().map(|instance| instance.node_name),
-        );
-    }
-    rows
-}
 
 pub(crate) async fn list(node: &Node, output: Output) -> CommandResult {
     let rows = event_rows(node, &reports(&query_all(node).await));
@@ -89,7 +51,7 @@ pub(crate) async fn follow(
     if let Some(Err(error)) = key.map(str::parse::<Pattern>) {
         return Err(CommandError::Usage(format!("invalid `--key`: {error}")));
     }
-    crate::commands::trust::policy::require_admin(node, "events")?;
+    require_admin(node, "events")?;
     tokio::select! {
         result = print_events(node, name, key, output) => result,
         error = watch_connection(node) => Err(error),

@@ -6,11 +6,11 @@ use nebula::{CallError, Node};
 use serde_json::json;
 
 use crate::cli::KeysCommand;
-use crate::commands::inspect::cluster::no_provider_error;
+use crate::commands::admin::require_admin;
 use crate::error::{CommandError, CommandResult, request_error};
 use crate::output::{self, Output, age, pluralize, truncate};
 use crate::rows::{ActorRow, sort_actors};
-use crate::survey::MAX_CONCURRENT_QUERIES;
+use crate::survey::{MAX_CONCURRENT_QUERIES, no_provider_error};
 
 pub(crate) async fn keys(node: &Node, command: &KeysCommand, output: Output) -> CommandResult {
     let KeysCommand { service, key, limit } = command;
@@ -31,7 +31,7 @@ pub(crate) async fn keys(node: &Node, command: &KeysCommand, output: Output) -> 
              cluster {clusters}"
         )));
     }
-    crate::commands::trust::policy::require_admin(node, "objects")?;
+    require_admin(node, "objects")?;
     let query = |instance: nebula::nodes::ServiceInstance| async move {
         let report = node.cluster().objects(instance.node, service, key.as_deref(), *limit).await;
         (instance.node_name, report)

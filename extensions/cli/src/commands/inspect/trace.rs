@@ -1,68 +1,18 @@
 //! The `trace` command, which shows what the nodes hold of one request as a waterfall.
 
-use std::collections::BTreeMap;
 use std::time::SystemTime;
 
-use futures_util::{StreamExt as _, stream};
 use nebula::Node;
 use nebula::call::TraceContext;
-use nebula::diagnostics::WorkSamples;
-use nebula::nodes::NodeInfo;
 use serde_json::json;
 
-use crate::error::{CommandError, CommandResult, message_without_advice};
-use crate::output::{self, Output, join_limited, latency, truncate};
-use crate::rows::{SampleRow, SpanRow, remote_nodes, waterfall};
-use crate::survey::MAX_CONCURRENT_QUERIES;
+use crate::error::{CommandError, CommandResult};
+use crate::output::{self, Output, latency};
+use crate::rows::{SampleRow, SpanRow, waterfall};
+use crate::survey::ClusterSamples;
 
 const BAR_WIDTH: u64 = 20;
 const MAX_INDENT: usize = 8;
-
-/// The replies of all nodes to a request for samples.
-#[derive(Default)]
-pub(crate) struct ClusterSamples {
-    pub(crate) replies: Vec<(String, WorkSamples)>,
-    /// The nodes that did not reply, each with the reason.
-    pub(crate) missing: BTreeMap<String, String>,
-    is_denied: bool,
-}
-
-impl ClusterSamples {
-    pub(crate) async fn fetch(node: &Node, name: Option<&str>, trace_id: Option<&str>) -> Self {
-        let fetch = |peer: NodeInfo| async move {
-            (peer.name().to_owned(), node.cluster().samples(peer.id(), name, trace_id).await)
-        };
-        let mut replies =
-            stream::iter(remote_nodes(node)).map(fetch).buffer_unordered(MAX_CONCURRENT_QUERIES);
-        let mut found = Self::default();
-        while let Some((name, reply)) = replies.next().await {
-            found.is_denied |= reply.as_ref().is_err_and(|it| it.is_denied_by_policy());
-            match reply {
-                Ok(reply) => found.replies.push((name, reply)),
-                Err(error) => drop(found.missing.insert(name, message_without_advice(&error))),
-            }
-        }
-        found
-    }
-
-    pub(crate) fn is_truncated(&self) -> bool {
-        self.replies.iter().any(|(_, reply)| reply.is_truncated)
-    }
-
-    pub(crate) fn describe_missing(&self) -> Option<String> {
-        let (_, reason) = self.missing.first_key_value()?;
-        let nodes = join_limited(&Vec::from_iter(self.missing.keys()), 4);
-        Some(truncate(&format!("cannot fetch the samples of {nodes}: {reason}"), 600))
-    }
-}
-
-/// Parses a trace id or a whole `traceparent`.
-pub(crate) fn parse_id(text: &str) -> Result<TraceContext, String> {
-    let text = text.trim().to_ascii_lowercase();
-    text.parse().or_else(|_| format!("00-{text}-0000000000000001-01").parse()).map_err(|_| {
-        "expected the 32 hexadecimal digits of a trace id, not all zero; `nebula work NAME` lists some".to_owned()
-    })
-}
 
 pub(crate) async fn trace(node: &Node, trace: &TraceContext, output: Output) -> CommandResult {
     let id = trace.trace_hex().to_string();

@@ -9,17 +9,17 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use nebula::diagnostics::IncidentKind;
-use nebula::{CallError, Node, Selector};
+use nebula::{Node, Selector};
 use serde_json::json;
 use tokio::time::timeout;
 
-use crate::cli::MethodName;
-use crate::commands::inspect::cluster::no_provider_error;
-use crate::commands::inspect::leaves::leaf_methods;
 use crate::error::{CommandError, CommandResult};
-use crate::output::{self, Output, join_limited};
+use crate::output::{self, Output};
 use crate::rows::{NodeRow, failing_providers, quorums, remote_nodes};
-use crate::survey::{ReportResponse, query_within, reports};
+use crate::survey::{
+    REPORTS_TIMEOUT, ReportResponse, leaf_methods, query_within, reports, unknown_method_error,
+};
+use crate::values::MethodName;
 
 /// The label by which `Node::why` marks an eligible node.
 const ELIGIBLE_LABEL: &str = "can be asked";
@@ -27,36 +27,6 @@ const ELIGIBLE_LABEL: &str = "can be asked";
 const MAX_LISTED_LEAVES: usize = 20;
 /// How long an overload is still reported.
 const OVERLOAD_WINDOW: Duration = Duration::from_secs(5);
-/// Node reports that take longer are omitted.
-pub(crate) const REPORTS_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// Returns an error if no node serves the method. The name may be a typo, so the error suggests
-/// alternatives.
-pub(crate) async fn unknown_method_error(node: &Node, name: &MethodName) -> Option<CommandError> {
-    // If the policy does not let the CLI call the method, the service is not asked to describe
-    // itself, because the request would appear as a denial in the provider's audit log.
-    let needed = node.mesh().permission_to_call(&name.service, &name.method);
-    if needed.is_some_and(|permission| !node.mesh().is_granted(node.id(), permission))
-        && !node.cluster().instances(&name.service).is_empty()
-    {
-        return None;
-    }
-
-    let service = match node.cluster().describe(&name.service).await {
-        Ok(service) => service,
-        Err(error @ CallError::NoProvider(_)) => {
-            return Some(no_provider_error(node, &name.service, &error).await);
-        }
-        // The service has a provider, but cannot be described.
-        Err(_) => return None,
-    };
-
-    let methods: Vec<_> = service.methods.into_iter().map(|method| method.name).collect();
-    let MethodName { service, method } = name;
-    let known = join_limited(&methods, 20);
-    let text = format!("`{service}` has no method `{method}`; available methods: {known}");
-    (!methods.contains(method)).then_some(CommandError::NotRun(text))
-}
 
 /// Prints each node with the reason why it is eligible or not. `on` replaces the selector in the
 /// contract.

@@ -4,12 +4,11 @@ use nebula::diagnostics::RouteCandidate;
 use nebula::{Node, Selector};
 use serde_json::json;
 
-use crate::cli::MethodName;
-use crate::commands::inspect::why::REPORTS_TIMEOUT;
 use crate::error::{CommandError, CommandResult, message_without_advice};
 use crate::output::{self, Output, join_limited, latency};
 use crate::rows::{failing_providers, remote_nodes};
-use crate::survey::{query_within, reports};
+use crate::survey::{REPORTS_TIMEOUT, query_within, reports};
+use crate::values::MethodName;
 
 pub(crate) async fn why_from(
     node: &Node,

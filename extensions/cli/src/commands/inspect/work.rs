@@ -5,11 +5,11 @@ use std::time::SystemTime;
 use nebula::Node;
 use serde_json::json;
 
-use crate::commands::inspect::trace::{ClusterSamples, result_text};
+use super::trace::result_text;
 use crate::error::{CommandError, CommandResult};
 use crate::output::{self, Output, age, join_limited, latency, truncate};
 use crate::rows::{ClusterWork, NamedReport, WorkRow, cluster_work, example_rows, work_rows};
-use crate::survey::{query_all, reports};
+use crate::survey::{ClusterSamples, query_all, reports};
 
 pub(crate) const HEADINGS: [&str; 13] = [
     "WORK",

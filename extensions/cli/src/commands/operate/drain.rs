@@ -18,6 +18,7 @@ use tokio::time::{sleep, timeout};
 
 use self::quorums::Quorum;
 use crate::cli;
+use crate::commands::admin::require_admin;
 use crate::error::{CommandError, CommandResult, request_error};
 use crate::output::{self, Output, join_limited};
 use crate::rows::{NodeRow, remote_nodes};
@@ -182,7 +183,7 @@ async fn resume_one(node: &Node, peer: &NodeInfo, output: Output) -> CommandResu
 }
 
 pub(crate) async fn forget(node: &Node, names: &[String], output: Output) -> CommandResult {
-    crate::commands::trust::policy::require_admin(node, "forget")?;
+    require_admin(node, "forget")?;
     let mut failures = Vec::new();
     for name in names {
         match forget_one(node, name, output).await {

@@ -6,13 +6,13 @@ use nebula_voter::{VoterError, VoterState, Voters};
 use serde_json::json;
 
 use crate::cli::VotersCommand;
-use crate::commands::inspect::why::REPORTS_TIMEOUT;
+use crate::commands::admin::classify_admin_error;
 use crate::doctor;
 use crate::doctor::cluster::voters::check_voters;
 use crate::error::{CommandError, CommandResult};
 use crate::output::{self, Output, join_limited, size};
 use crate::rows::{VoterRow, incident_rows, voter_rows};
-use crate::survey::{query_voters, query_within, reports, voters_or_departed};
+use crate::survey::{REPORTS_TIMEOUT, query_voters, query_within, reports, voters_or_departed};
 
 const RECOVERY_WARNING: &str = "\
     Recovery releases all locks, and a periodic job may repeat its last run. The removed voters \
@@ -26,9 +26,7 @@ pub(crate) async fn voters(
     output: Output,
 ) -> CommandResult {
     if let Some(command) = command {
-        change(node, command)
-            .await
-            .map_err(|error| crate::commands::trust::policy::classify_admin_error(node, error))?;
+        change(node, command).await.map_err(|error| classify_admin_error(node, error))?;
     }
     let (voters, locks) = query_voters(node).await;
     if let Some(reason) = denied_voters_message(node).filter(|_| voters.is_empty()) {

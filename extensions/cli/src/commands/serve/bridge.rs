@@ -5,92 +5,21 @@
 //! exported and imported calls and events between the two. A *cookie* is the secret of a realm.
 
 use std::fmt::Display;
-use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use clap::{Args, ValueHint};
 use macula::identity::{Cookie, CookieError};
 use nebula::{Node, NodeBuilder};
 use nebula_federation::{Bridge, BridgeError, Quota};
 
-use crate::cli::{self, ClusterOptions, NodeOptions};
-use crate::commands::serve::gateway::log_to_stderr;
-use crate::connect::target::{CliCertificate, TargetCluster};
-use crate::connect::{default_listen_address, env_var, member_builder};
+use super::log_to_stderr;
+use crate::cli::BridgeCommand;
+use crate::connect::{
+    CliCertificate, ClusterOptions, TargetCluster, default_listen_address, env_var, member_builder,
+};
 use crate::error::{CommandError, CommandResult, usage};
 
 const COOKIE_VARIABLE: &str = "NEBULA_OUTER_COOKIE";
 const ACCEPTED_COOKIE_VARIABLE: &str = "NEBULA_OUTER_ACCEPTED_COOKIE";
-
-#[derive(Args, Debug)]
-pub(crate) struct BridgeCommand {
-    /// Name under which other clusters see this cluster, such as `hq`
-    cluster: String,
-    /// Service that other clusters may call, such as `Stock`
-    #[arg(long, value_name = "SERVICE", value_delimiter = ',')]
-    export: Vec<String>,
-    /// Service that only some clusters may call: `hq=Till`, or `shop-*=Stock` for a prefix. Only
-    /// `--outer-certs` proves the name of a cluster
-    #[arg(long, value_name = "CLUSTER=SERVICE", value_delimiter = ',', value_parser = scoped_export)]
-    export_to: Vec<(String, String)>,
-    /// Remote service that this cluster may call: `Stock@hq`, or `Stock@*` for any cluster
-    #[arg(long, value_name = "SERVICE@CLUSTER", value_delimiter = ',')]
-    import: Vec<String>,
-    /// Event type that other clusters may receive, such as `PriceChanged`
-    #[arg(long, value_name = "NAME", value_delimiter = ',')]
-    export_events: Vec<String>,
-    /// Event type that only some clusters may receive, as for `--export-to`
-    #[arg(long, value_name = "CLUSTER=NAME", value_delimiter = ',', value_parser = scoped_export)]
-    export_events_to: Vec<(String, String)>,
-    /// Remote event type to republish in this cluster, such as `PriceChanged@hq`
-    #[arg(long, value_name = "NAME@CLUSTER", value_delimiter = ',')]
-    import_events: Vec<String>,
-    /// Outer realm, which only bridges join
-    #[arg(long, value_name = "REALM", value_parser = cli::realm)]
-    outer_realm: String,
-    /// Read the secret of the outer realm from this private file instead of NEBULA_OUTER_COOKIE
-    #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
-    outer_cookie_file: Option<PathBuf>,
-    /// Directory with a certificate for the outer realm, which must have the tag `cluster.CLUSTER`
-    #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath)]
-    outer_certs: Option<PathBuf>,
-    /// Accept the secret of the outer realm as well as certificates, during a migration
-    #[arg(long, requires = "outer_certs")]
-    outer_allow_cookie: bool,
-    /// Do not run without a `policy.toml` in `--outer-certs`; MACULA_REQUIRE_POLICY applies only to
-    /// the inner realm
-    #[arg(long, requires = "outer_certs")]
-    outer_require_policy: bool,
-    /// Address of a bridge or relay in the outer realm (repeatable)
-    #[arg(long, value_name = "HOST:PORT", value_parser = cli::seed)]
-    outer_seed: Vec<String>,
-    /// UDP address to listen on in the outer realm
-    #[arg(long, value_name = "IP:PORT", default_value = "0.0.0.0:9444")]
-    #[arg(value_parser = macula::parse_listen)]
-    outer_listen: SocketAddr,
-    /// Address at which other bridges reach this bridge, if it differs from `--outer-listen`
-    #[arg(long, value_name = "IP:PORT", value_parser = macula::parse_advertise)]
-    outer_advertise: Option<SocketAddr>,
-    /// Connect to all bridges of the outer realm, not only to those that this one needs
-    #[arg(long)]
-    full_mesh: bool,
-    /// Fixed UDP address to listen on in this cluster
-    #[arg(long, value_name = "IP:PORT", value_parser = macula::parse_listen)]
-    listen: Option<SocketAddr>,
-    /// Maximum number of calls in flight for each remote cluster
-    #[arg(long, value_name = "N", default_value_t = Quota::default().calls)]
-    max_calls: u32,
-    /// Rate limit for the traffic forwarded for each remote cluster
-    #[arg(long, value_name = "BYTES")]
-    #[arg(default_value_t = Quota::default().bytes_per_second)]
-    max_bytes_per_second: u64,
-    /// Turn off overload protection in this cluster: one method may use a whole quota, and a slow
-    /// subscriber slows down an import instead of missing events
-    #[arg(long)]
-    no_overload_protection: bool,
-    #[command(flatten)]
-    node: NodeOptions,
-}
 
 pub(crate) async fn run(options: &ClusterOptions, command: &BridgeCommand) -> CommandResult {
     let lists = [&command.export, &command.import, &command.export_events, &command.import_events];
@@ -226,11 +155,4 @@ fn read_cookie_file(file: &Path) -> Result<String, CommandError> {
         Err(CookieError::NoPlace { source }) => Err(usage(source)),
         Err(error) => Err(usage(error)),
     }
-}
-
-/// Parses `CLUSTER=NAME` into the cluster pattern and the name of a service or event.
-fn scoped_export(text: &str) -> Result<(String, String), &'static str> {
-    let (clusters, name) =
-        text.split_once('=').ok_or("expected CLUSTER=NAME, such as `hq=Till`")?;
-    Ok((clusters.to_owned(), name.to_owned()))
 }

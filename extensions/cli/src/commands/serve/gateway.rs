@@ -1,78 +1,21 @@
-//! The long-running `relay` and `gateway` commands.
-
-use std::io;
-use std::net::SocketAddr;
-use std::time::Duration;
+//! The `gateway` command, which exposes methods and events over HTTP.
 
 use axum::Router;
 use axum::middleware::from_fn_with_state;
-use macula::HUB;
-use nebula::nodes::RelayLimits;
-use nebula::{Limits, Node, NodeBuilder};
+use nebula::{Node, NodeBuilder};
 use nebula_gateway::{Gateway, Tool};
 use tokio::net::TcpListener;
-use tracing_subscriber::EnvFilter;
 
-use crate::cli::{self, ClusterOptions, MethodName};
+use super::log_to_stderr;
+use crate::cli;
 use crate::commands::inspect::events::is_published;
-use crate::commands::inspect::why::unknown_method_error;
-use crate::connect::target::TargetCluster;
-use crate::connect::{default_listen_address, join};
+use crate::connect::{ClusterOptions, TargetCluster, default_listen_address, join};
 use crate::error::{CommandError, CommandResult};
-use crate::http::check_host;
+use crate::http::{bind, check_host};
 use crate::output::escaped;
 use crate::rows::remote_nodes;
-
-pub(crate) async fn relay(options: &ClusterOptions, relay: &cli::RelayCommand) -> CommandResult {
-    log_to_stderr();
-    let mut limits = RelayLimits::default();
-    if let Some(limit) = relay.max_bytes_per_second {
-        limits.bytes_per_second = limit;
-    }
-    let target = TargetCluster::find(options)?;
-    let wants_hub = relay.hub || relay.max_leaves.is_some();
-    let is_hub = target.certs.as_ref().map_or(wants_hub, |certs| certs.id.tags.contains(HUB));
-    if wants_hub && !is_hub {
-        return Err(CommandError::Usage(format!(
-            "the certificate of a hub must have the tag `{HUB}`; issue one with `nebula cert new NAME --tag {HUB}`"
-        )));
-    }
-    let node = join("relay", &target, &relay.node, |builder| {
-        let mut builder = builder.listen(relay.listen).relay(limits);
-        if is_hub {
-            builder = as_hub(builder, relay.max_leaves);
-        }
-        if let Some(addr) = relay.tcp {
-            builder = builder.relay_tcp(addr);
-        }
-        match relay.advertise {
-            Some(addr) => builder.advertise(addr),
-            None => builder,
-        }
-    });
-    let node = node.await.map_err(|error| match error {
-        CommandError::NoNodeFound(text) => {
-            CommandError::NoNodeFound(text.replace("`relay_tcp`", "`--tcp`"))
-        }
-        error => error,
-    })?;
-    let port = node.mesh().record(&node.id()).and_then(|record| record.tcp_port());
-    let tcp = port.map(|port| format!(", and at TCP port {port}"));
-    // Install the signal handlers first: a script may send a signal as soon as this line is
-    // printed.
-    let announce =
-        async { eprintln!("nebula: relaying at {}{}", node.local_addr(), tcp.unwrap_or_default()) };
-    let (result, ()) = tokio::join!(biased; node.run_until_signal(), announce);
-    result.map_err(|error| CommandError::NotRun(error.to_string()))
-}
-
-fn as_hub(builder: NodeBuilder, max_leaves: Option<u32>) -> NodeBuilder {
-    let mut limits = Limits::default();
-    limits.max_leaves = max_leaves.map_or(limits.max_leaves, |max| max as usize);
-    // A busy hub takes about 6 ms to accept a leaf. The shutdown ends as soon as all have moved.
-    let grace = Duration::from_secs(5) + Duration::from_millis(10 * limits.max_leaves as u64);
-    builder.tag(HUB).limits(limits).grace(grace)
-}
+use crate::survey::unknown_method_error;
+use crate::values::MethodName;
 
 pub(crate) async fn gateway(
     options: &ClusterOptions,
@@ -162,19 +105,4 @@ async fn warn_of_unknown_names(node: &Node, methods: &[MethodName], events: &[St
 async fn serve(listener: TcpListener, router: Router, node: &Node) -> CommandResult {
     let signal = nebula_gateway::serve(listener, router, node.until_signal()).await;
     signal.and(node.shutdown().await).map_err(|error| CommandError::NotRun(error.to_string()))
-}
-
-pub(crate) async fn bind(address: SocketAddr) -> Result<TcpListener, CommandError> {
-    let bound = TcpListener::bind(address).await;
-    bound.map_err(|error| {
-        CommandError::NotRun(format!(
-            "cannot listen on {address}: {error}; choose another address with `--listen`"
-        ))
-    })
-}
-
-/// `RUST_LOG` sets the log filter.
-pub(crate) fn log_to_stderr() {
-    let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new("info"));
-    tracing_subscriber::fmt().with_env_filter(filter).with_writer(io::stderr).init();
 }

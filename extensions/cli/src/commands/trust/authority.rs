@@ -17,7 +17,7 @@ use serde_json::json;
 use super::request::RequestedKey;
 use crate::cli::Validity;
 use crate::error::{CommandError, CommandResult, usage};
-use crate::files as private_file;
+use crate::files;
 use crate::files::access_error;
 
 /// RFC 5280, section 4.1.2.5: a certificate without an expiry ends with the year 9999.
@@ -54,9 +54,9 @@ impl Authority {
         };
         let key = KeyPair::generate().map_err(signing_error)?;
         let certificate = settings.params().self_signed(&key).map_err(signing_error)?;
-        private_file::write(&dir.join("ca.json"), &format!("{:#}\n", json!(settings)))?;
-        private_file::write(&dir.join("ca.key"), &key.serialize_pem())?;
-        private_file::write(&dir.join("ca.crt"), &certificate.pem())
+        files::write(&dir.join("ca.json"), &format!("{:#}\n", json!(settings)))?;
+        files::write(&dir.join("ca.key"), &key.serialize_pem())?;
+        files::write(&dir.join("ca.crt"), &certificate.pem())
     }
 
     pub(super) fn open(dir: &Path) -> Result<Self, CommandError> {
@@ -106,18 +106,18 @@ impl Authority {
         let issuer = Issuer::new(self.settings.params(), &self.key);
         if let Some(key) = requested {
             let certificate = params.signed_by(&key, &issuer).map_err(signing_error)?;
-            return private_file::write(&dir.join("tls.crt"), &certificate.pem());
+            return files::write(&dir.join("tls.crt"), &certificate.pem());
         }
         let key = KeyPair::generate().map_err(signing_error)?;
         let certificate = params.signed_by(&key, &issuer).map_err(signing_error)?;
-        private_file::write(&dir.join("tls.key"), &key.serialize_pem())?;
-        private_file::write(&dir.join("tls.crt"), &certificate.pem())
+        files::write(&dir.join("tls.key"), &key.serialize_pem())?;
+        files::write(&dir.join("tls.crt"), &certificate.pem())
     }
 
     /// Never extends a bundle, because that could make a node trust a retired CA again.
     fn ensure_trusted(&self, path: &Path) -> CommandResult {
         if !path.exists() {
-            return private_file::write(path, &self.certificate);
+            return files::write(path, &self.certificate);
         }
         let bundle = read_text(path)?;
         let compact = |pem: &str| pem.split_whitespace().collect::<String>();

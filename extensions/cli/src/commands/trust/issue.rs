@@ -8,8 +8,8 @@ use nebula::trust::{Certificate, Role, SpiffeId, Token, Utc};
 use serde_json::json;
 
 use super::authority::{Authority, default_dir, never_expires};
-use crate::cli::{CaCommand, CaOption, CertCommand, ClusterOptions, Validity};
-use crate::connect::target::DEFAULT_REALM;
+use crate::cli::{CaCommand, CaOption, CertCommand, Validity};
+use crate::connect::{ClusterOptions, DEFAULT_REALM};
 use crate::error::{CommandError, CommandResult, usage};
 use crate::output::{self, Output, escaped};
 

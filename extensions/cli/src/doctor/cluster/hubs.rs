@@ -4,11 +4,10 @@ use std::collections::BTreeSet;
 
 use nebula::diagnostics::HubReport;
 
-use crate::commands::inspect::leaves::{LeafRow, count_leaves};
 use crate::doctor::finding::{Finding, notice, passed, problem};
 use crate::doctor::ids::FindingId;
 use crate::output::{join_limited, pluralize};
-use crate::survey::{ClusterSnapshot, reports};
+use crate::survey::{ClusterSnapshot, LeafRow, count_leaves, reports};
 
 pub(crate) const CAPACITY_REMEDY: &str = "start another hub, or raise `max_leaves`";
 

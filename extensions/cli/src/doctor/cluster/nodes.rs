@@ -12,9 +12,9 @@ use nebula::diagnostics::Departure;
 
 use super::warning_rules::RELAY_REMEDY;
 use super::warnings::is_displaced;
-use crate::doctor::causes::Subject;
 use crate::doctor::finding::{Finding, notice, passed, problem};
 use crate::doctor::ids::FindingId;
+use crate::doctor::subject::Subject;
 use crate::output::{age, join_limited};
 use crate::rows::{MemberState, NodeRow, ServiceCause, ServiceHealth};
 use crate::survey::{ClusterSnapshot, reports};

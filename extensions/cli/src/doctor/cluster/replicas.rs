@@ -9,9 +9,9 @@ use std::collections::BTreeMap;
 use nebula::diagnostics::MemberState;
 use nebula::extend::inspect::ServiceRoster;
 
-use crate::doctor::causes::Subject;
 use crate::doctor::finding::{Finding, notice, problem};
 use crate::doctor::ids::FindingId;
+use crate::doctor::subject::Subject;
 use crate::output::{join_limited, shell_word};
 use crate::rows::{NodeRow, QuorumRow, quorum_rows};
 use crate::survey::{ClusterSnapshot, ColocatedMajority, may_be_quorum, reports};

@@ -5,9 +5,9 @@ use std::net::SocketAddr;
 
 use macula::{DEFAULT_PORT, Tried};
 
-use crate::doctor::causes::Subject;
 use crate::doctor::finding::{Finding, notice};
 use crate::doctor::ids::FindingId;
+use crate::doctor::subject::Subject;
 use crate::output::join_limited;
 use crate::survey::ClusterSnapshot;
 

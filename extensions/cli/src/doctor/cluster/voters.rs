@@ -8,9 +8,9 @@ use nebula::diagnostics::IncidentKind;
 use nebula_voter::VoterState;
 
 use super::warnings::is_displaced;
-use crate::doctor::causes::Subject;
 use crate::doctor::finding::{Finding, notice, passed, problem};
 use crate::doctor::ids::FindingId;
+use crate::doctor::subject::Subject;
 use crate::output::{join_limited, size};
 use crate::rows::{IncidentRow, MemberState, VoterRow};
 use crate::survey::ClusterSnapshot;

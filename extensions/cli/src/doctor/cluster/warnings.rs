@@ -13,8 +13,8 @@ use nebula::diagnostics::{IncidentCause, IncidentKind, WorkKind};
 
 use super::seeds::seed_matches;
 use super::warning_rules::{DUPLICATE_KEY_SECONDS, ONGOING_SECONDS, rule};
-use crate::doctor::causes::{Subject, Trouble};
 use crate::doctor::finding::{Finding, notice, passed};
+use crate::doctor::subject::{Subject, Trouble};
 use crate::doctor::traffic::calls::busy_actor_remedy;
 use crate::doctor::traffic::slots::slot_holders;
 use crate::output::age;

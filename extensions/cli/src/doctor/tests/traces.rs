@@ -16,8 +16,8 @@ use tracing_subscriber::layer::{Context, Layer, SubscriberExt as _};
 use tracing_subscriber::util::SubscriberInitExt as _;
 
 use super::application::{Application, PAYLOAD, SECOND};
-use crate::commands::inspect::trace::ClusterSamples;
 use crate::rows::{SpanRow, waterfall};
+use crate::survey::ClusterSamples;
 
 const TREE: [&str; 7] = [
     "http POST /Doc/put: ok",

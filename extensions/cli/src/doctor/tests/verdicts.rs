@@ -6,11 +6,12 @@ use nebula_voter::VoterState;
 use serde_json::json;
 
 use super::snapshot;
-use crate::doctor::causes::{Dependencies, Subject, Trouble, UnhealthyWork};
+use crate::doctor::causes::Dependencies;
 use crate::doctor::cluster::seeds::check_cli_seeds;
 use crate::doctor::finding::{Finding, notice, passed, problem};
 use crate::doctor::ids::FindingId::{self, CallsFailing, NodeLost};
 use crate::doctor::screen::{render, rows};
+use crate::doctor::subject::{Subject, Trouble, UnhealthyWork};
 use crate::doctor::tolerance::Tolerance;
 use crate::doctor::verdict::Health;
 use crate::doctor::{Verdict, run_checks};

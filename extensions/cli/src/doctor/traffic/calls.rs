@@ -8,22 +8,17 @@ use nebula::diagnostics::{
     is_internal_service,
 };
 
+use super::outliers::error_outliers;
 use super::slots::slot_holders;
 use super::timeouts::{network_remedy, preceding_call};
 use super::work::{check_work, example, further_steps};
-use crate::doctor::causes::{Subject, Trouble, UnhealthyWork};
 use crate::doctor::finding::{Finding, notice, passed};
 use crate::doctor::ids::FindingId;
+use crate::doctor::subject::{Subject, Trouble, UnhealthyWork};
 use crate::output::{age, join_limited, pluralize, shell_word, truncate};
 use crate::rows::{ClusterWork, Edge, FailingWork, ServiceHealth, cluster_work, edges};
 use crate::survey::{ClusterSnapshot, reports};
 
-/// A server's own count is evidence from this many calls.
-const MIN_SERVED_CALLS: u64 = 10;
-/// A node's errors stand out if they are this many percent of its calls, and this many times the
-/// rate of its peers.
-const MIN_ERROR_PERCENT: u64 = 25;
-const OUTLIER_ERROR_RATIO: u64 = 5;
 /// A node just below the threshold of failing is no evidence that the method works there.
 const HEALTHY_CALLS_PER_FAILURE: u64 = 100;
 /// A service is locked out after this many consecutive denials.
@@ -249,7 +244,7 @@ fn unique_names<'r>(names: impl Iterator<Item = &'r str>) -> Vec<&'r str> {
     Vec::from_iter(BTreeSet::from_iter(names))
 }
 
-fn last_error(method: &str, last: &Symptom) -> String {
+pub(super) fn last_error(method: &str, last: &Symptom) -> String {
     let message = last.message.trim_prefix(&format!("`{method}`: "));
     if message.is_empty() {
         return String::new();
@@ -335,65 +330,4 @@ pub(crate) fn served_methods(
         }
     }
     methods
-}
-
-/// Reports the nodes on which a method returns `Err` far more often than on other nodes.
-fn error_outliers(
-    snapshot: &ClusterSnapshot,
-    all_edges: &[Edge<'_>],
-    work: &[ClusterWork<'_>],
-    explained: &mut BTreeSet<String>,
-) -> Vec<Finding> {
-    let mut findings = Vec::new();
-    let mut by_target = BTreeMap::<_, Vec<&Edge<'_>>>::new();
-    for edge in all_edges {
-        by_target.entry((edge.method(), edge.calls.node.as_deref())).or_default().push(edge);
-    }
-    for (name, nodes) in served_methods(snapshot) {
-        let add = |(calls, errors): (u64, u64), (_, it): &(_, &MethodReport)| {
-            (calls.saturating_add(it.calls), errors.saturating_add(it.errors))
-        };
-        let (all_calls, all_errors) = nodes.iter().fold((0, 0), add);
-        for (node, MethodReport { calls, errors, .. }) in &nodes {
-            let percent = |errors: u64, calls: u64| errors.saturating_mul(100) / calls.max(1);
-            let peer_calls = all_calls - calls;
-            let node_percent = percent(*errors, *calls);
-            let peer_percent = percent(all_errors - errors, peer_calls);
-            let edges = by_target.get(&(name.clone(), Some(*node))).map_or(&[][..], Vec::as_slice);
-            // Callers send few calls to an ejected node, so its earlier successes hide its errors.
-            let ejection_errors = edges.iter().filter_map(|edge| edge.ejecting_error());
-            let is_ejected = ejection_errors.count() > 0;
-            let last = edges.iter().filter_map(|edge| edge.calls.last_error.as_ref());
-            let last = last.min_by_key(|error| error.age);
-            let is_outlier = *errors >= MIN_SERVED_CALLS
-                && peer_calls >= MIN_SERVED_CALLS
-                && node_percent >= MIN_ERROR_PERCENT.max(OUTLIER_ERROR_RATIO * peer_percent)
-                && last.is_none_or(|last| last.consecutive > 0 || last.age.as_secs() <= 10);
-            if !is_ejected && !is_outlier {
-                continue;
-            }
-            let mut text = format!(
-                "`{name}` returns far more errors on {node} than on other nodes: {errors} of \
-                 {calls} recent calls, against {peer_percent} %"
-            );
-            text += if is_ejected { "; callers have ejected it" } else { "" };
-            text += &last.map(|last| last_error(&name, last)).unwrap_or_default();
-            let mut remedy = format!(
-                "check the configuration and the dependencies of {node}, such as its database \
-                 connection"
-            );
-            // A drained node still counts in a quorum.
-            if !work.iter().any(|it| it.name == name && it.kind == WorkKind::Multicast) {
-                remedy += &format!(". Meanwhile, run `nebula drain {node}`");
-            }
-            explained.insert(name.clone());
-            // Without an ejection, the errors may belong to the keys that this node gets.
-            findings.push(Finding {
-                is_problem: is_ejected,
-                subject: Subject::work(WorkKind::Call, &name, Trouble::Outlier, &[node]),
-                ..notice(FindingId::ErrorOutlier, text, remedy)
-            });
-        }
-    }
-    findings
 }

@@ -4,9 +4,9 @@
 use nebula::diagnostics::{WorkCondition, WorkCounts};
 
 use super::work::{describe_example, example, further_steps};
-use crate::doctor::causes::{Subject, Trouble};
 use crate::doctor::finding::{Finding, notice};
 use crate::doctor::ids::FindingId;
+use crate::doctor::subject::{Subject, Trouble};
 use crate::output::join_limited;
 use crate::rows::{ClusterWork, WorkRow, cluster_work, work_rows};
 use crate::survey::{ClusterSnapshot, reports};

@@ -6,9 +6,9 @@ use std::time::Duration;
 use nebula::diagnostics::FailureCause;
 
 use super::calls::live_edges;
-use crate::doctor::causes::Subject;
 use crate::doctor::finding::{Finding, notice};
 use crate::doctor::ids::FindingId;
+use crate::doctor::subject::Subject;
 use crate::rows::Edge;
 use crate::survey::{ClusterSnapshot, reports};
 

@@ -12,12 +12,12 @@ use nebula_jobs::admin::{self, JobCount, JobFilter, JobState, KnownQueue, MAX_RO
 use nebula_jobs::tables::{self, INCOMPLETE_PREFIX, JobTablesClient, TableReport};
 use tokio::time::Instant;
 
-use crate::commands::operate::jobs::{STRANDED_REMEDY, fetch_counts, is_stranded, paused_methods};
-use crate::doctor::causes::Subject;
 use crate::doctor::finding::{Finding, notice, passed, problem};
 use crate::doctor::ids::FindingId;
+use crate::doctor::subject::Subject;
 use crate::error::message_without_advice;
 use crate::output::{age, join_limited, pluralize};
+use crate::survey::jobs::{STRANDED_REMEDY, fetch_counts, is_stranded, paused_methods};
 
 /// A job that has been due for this many seconds is a problem.
 const OVERDUE_SECONDS: u64 = 300;

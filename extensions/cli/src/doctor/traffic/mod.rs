@@ -4,6 +4,7 @@ pub(crate) mod calls;
 pub(crate) mod changes;
 pub(crate) mod cycles;
 pub(crate) mod jobs;
+mod outliers;
 pub(crate) mod slots;
 pub(crate) mod symptoms;
 mod timeouts;

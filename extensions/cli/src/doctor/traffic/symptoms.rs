@@ -7,9 +7,9 @@ use std::time::Duration;
 use nebula::diagnostics::{FailureCause, MethodReport, WorkKind};
 
 use super::calls::{live_edges, served_methods};
-use crate::doctor::causes::{Subject, Trouble};
 use crate::doctor::finding::{Finding, notice};
 use crate::doctor::ids::FindingId;
+use crate::doctor::subject::{Subject, Trouble};
 use crate::output::{age, join_limited, latency};
 use crate::rows::{Edge, edges, micros};
 use crate::survey::{ClusterSnapshot, reports};

@@ -15,9 +15,9 @@ use nebula::diagnostics::{
 };
 
 use super::calls::live_edges;
-use crate::doctor::causes::{Subject, Trouble};
 use crate::doctor::finding::{Finding, notice, passed, problem};
 use crate::doctor::ids::FindingId;
+use crate::doctor::subject::{Subject, Trouble};
 use crate::output::{age, join_limited, latency, shell_word, truncate};
 use crate::rows::{ClusterWork, cluster_work, micros, quorum_rows};
 use crate::survey::{ClusterSnapshot, reports};

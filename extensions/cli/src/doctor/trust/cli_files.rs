@@ -6,9 +6,9 @@
 use nebula::trust::Utc;
 
 use super::Members;
-use crate::doctor::causes::Subject;
 use crate::doctor::finding::{Finding, notice, problem};
 use crate::doctor::ids::FindingId;
+use crate::doctor::subject::Subject;
 use crate::output::join_limited;
 use crate::survey::CliTrust;
 

@@ -20,11 +20,12 @@ use tokio::time::{Instant, sleep, timeout};
 use super::results::Results;
 use super::targets::Targets;
 use super::{Json, Request};
-use crate::cli::inventory;
-use crate::cli::{CallCommand, MethodName};
+use crate::cli::{CallCommand, inventory};
+use crate::commands::call::with_headers;
 use crate::error::{CommandError, CommandResult, with_timeout_option};
-use crate::files as private_file;
+use crate::files;
 use crate::output::{self, join_limited};
+use crate::values::MethodName;
 
 const HEALTH_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Linux limits an argument to 128 KiB, and a name has up to 255 bytes.
@@ -206,7 +207,7 @@ impl<'a> Rollout<'a> {
         let deadline = Instant::now() + self.command.multicast.health_timeout;
         loop {
             let call = self.node.call_raw(&check.service, &check.method, json!([]));
-            let call = crate::commands::call::with_headers(call, self.command);
+            let call = with_headers(call, self.command);
             let call = if self.targets.are_leaves { call.leaves() } else { call };
             // The rollout may have restarted the node with a new key, and so with a new id. It is
             // then called by its name.
@@ -288,7 +289,7 @@ impl<'a> Rollout<'a> {
 
         let path =
             std::env::temp_dir().join(format!("nebula-resume-{:016x}.txt", rand::random::<u64>()));
-        private_file::write(&path, &inventory::format(names))?;
+        files::write(&path, &inventory::format(names))?;
         Ok(vec![format!("--among-file={}", path.display())])
     }
 }

@@ -3,42 +3,23 @@
 use std::collections::BTreeSet;
 use std::io::{self, IsTerminal as _};
 
-use clap::Args;
 use macula::text::Safe;
 use nebula::{CallError, Node};
 use nebula_jobs::JobId;
 use nebula_jobs::admin::{Change, Job, JobAdminClient, JobState, MAX_ROWS};
 use serde_json::json;
 
-use super::{Filter, STRANDED_REMEDY, find_blocker, is_stranded, query_error};
+use super::{find_blocker, query_error};
+use crate::cli::jobs::{Filter, Selection};
 use crate::error::{CommandError, CommandResult};
 use crate::output::confirm::confirm;
 use crate::output::{self, Output, join_limited, pluralize};
+use crate::survey::jobs::{STRANDED_REMEDY, is_stranded};
 
 /// Maximum number of job keys for which `retry` looks up the blocking job.
 const MAX_BLOCKED_KEYS: usize = 10;
 /// Maximum number of job ids in a message.
 const MAX_LISTED_IDS: usize = 10;
-
-#[derive(Args, Debug)]
-pub(super) struct Selection {
-    /// Job ids; alternatively, select jobs with `--state`, `--method` or `--key`
-    #[arg(required_unless_present = "Filter", conflicts_with = "Filter")]
-    ids: Vec<JobId>,
-    #[command(flatten)]
-    filter: Filter,
-    /// Show which jobs would be affected, without changing them
-    ///
-    /// The table lists up to ten ids. The JSON lists all of them, and has `"dry_run": true`.
-    #[arg(long)]
-    pub(super) dry_run: bool,
-    /// Never ask for confirmation
-    ///
-    /// A change by filter asks if stdin and stderr are terminals. It then affects only the confirmed
-    /// jobs that still match the filter. Declining exits with status 4.
-    #[arg(long, short)]
-    yes: bool,
-}
 
 /// A change, with the wording used for it in output.
 #[derive(Clone, Copy)]

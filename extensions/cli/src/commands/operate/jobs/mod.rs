@@ -5,137 +5,22 @@ mod change;
 
 use std::time::{Duration, SystemTime};
 
-use clap::{Args, Subcommand};
 use futures_util::future::join_all;
 use nebula::{CallError, Node};
-use nebula_jobs::JobId;
 use nebula_jobs::admin::{
-    self, Job, JobAdminClient, JobCount, JobDetails, JobFilter, JobState, KnownQueue, MAX_ROWS,
+    self, Job, JobAdminClient, JobCount, JobDetails, JobFilter, JobState, KnownQueue,
 };
 use serde_json::json;
 
-use self::change::{CANCEL, DELETE, HOLD, RETRY, Selection};
+use self::change::{CANCEL, DELETE, HOLD, RETRY};
+use crate::cli::jobs::{JobsAction, JobsCommand};
 use crate::error::{CommandError, CommandResult};
 use crate::output::{self, Output, age, join_limited};
-
-/// What to do about a key for which [`is_stranded`] holds.
-pub(crate) const STRANDED_REMEDY: &str =
-    "start a runner, which repairs that, or add a job with the same key";
-
-#[derive(Args, Debug)]
-pub(crate) struct JobsCommand {
-    /// Queue name, if the cluster has several; a queue is named after its database by default
-    #[arg(long, global = true, value_name = "NAME")]
-    queue: Option<String>,
-    #[command(subcommand)]
-    action: Option<Action>,
-}
-
-#[derive(Debug, Subcommand)]
-enum Action {
-    /// List jobs, oldest first
-    List {
-        #[command(flatten)]
-        filter: Filter,
-        /// List only jobs with a greater id, for pagination
-        #[arg(long, value_name = "ID", default_value = "0")]
-        after: JobId,
-        /// Maximum number of jobs to list, up to 1000
-        #[arg(long, value_name = "N", default_value = "100")]
-        #[arg(value_parser = clap::value_parser!(u32).range(1..=i64::from(MAX_ROWS)))]
-        limit: u32,
-    },
-    /// Show a job with its arguments and attempts
-    Show {
-        /// Job id
-        id: JobId,
-    },
-    /// Make jobs due immediately, including failed and held jobs
-    ///
-    /// On a terminal, asks for confirmation if the jobs are selected by a filter.
-    Retry(Selection),
-    /// Pause jobs until they are retried
-    Hold(Selection),
-    /// Delete jobs, except those that are running
-    ///
-    /// On a terminal, asks for confirmation if the jobs are selected by a filter.
-    Delete(Selection),
-    /// Cancel jobs, even if they are running, and leave them as failed
-    ///
-    /// Of a recurring job, only the run in flight is cancelled. On a terminal, asks for
-    /// confirmation if the jobs are selected by a filter.
-    Cancel(Selection),
-    /// Stop running the jobs of a method, including those that are enqueued later
-    Pause(MethodName),
-    /// Run the jobs of a paused method again
-    Resume(MethodName),
-    /// Print the SQL that creates or upgrades the job tables, with the grants that a program needs
-    ///
-    /// Needs no cluster.
-    Migration {
-        /// Print a psql script that does not block the queue, instead of one atomic statement
-        #[arg(long)]
-        online: bool,
-    },
-}
-
-#[derive(Args, Debug)]
-struct MethodName {
-    /// The method, such as `Mail.send`
-    #[arg(value_name = "SERVICE.METHOD", value_parser = parse_qualified_method)]
-    method: String,
-}
-
-#[derive(Args, Debug)]
-struct Filter {
-    /// Select jobs in this state: due, running, scheduled, retrying, blocked, held or failed
-    #[arg(long)]
-    state: Option<JobState>,
-    /// Select jobs that call this method, such as `Mail.send`
-    #[arg(long, value_name = "SERVICE.METHOD", value_parser = parse_qualified_method)]
-    method: Option<String>,
-    /// Select jobs with this ordering key
-    #[arg(long)]
-    key: Option<String>,
-}
-
-fn parse_qualified_method(text: &str) -> Result<String, &'static str> {
-    if text.contains('.') {
-        Ok(text.to_owned())
-    } else {
-        Err("expected SERVICE.METHOD, such as `Mail.send`")
-    }
-}
-
-impl Filter {
-    fn page(&self, after: JobId, limit: u32) -> JobFilter {
-        let Self { state, method, key } = self;
-        JobFilter { state: *state, method: method.clone(), key: key.clone(), after, limit }
-    }
-}
-
-impl JobsCommand {
-    pub(crate) fn modifies_jobs(&self) -> bool {
-        match &self.action {
-            Some(
-                Action::Retry(jobs)
-                | Action::Hold(jobs)
-                | Action::Delete(jobs)
-                | Action::Cancel(jobs),
-            ) => !jobs.dry_run,
-            Some(Action::Pause(_) | Action::Resume(_)) => true,
-            _ => false,
-        }
-    }
-
-    pub(crate) fn is_migration(&self) -> bool {
-        matches!(self.action, Some(Action::Migration { .. }))
-    }
-}
+use crate::survey::jobs::{fetch_counts, paused_methods};
 
 pub(crate) fn print_migration(command: &JobsCommand) -> CommandResult {
     let sql = match command.action {
-        Some(Action::Migration { online: true }) => nebula_jobs::online_migration_sql(),
+        Some(JobsAction::Migration { online: true }) => nebula_jobs::online_migration_sql(),
         _ => nebula_jobs::migration_sql(),
     };
     sql.lines().try_for_each(output::line)
@@ -154,11 +39,11 @@ pub(crate) async fn jobs(node: &Node, command: &JobsCommand, output: Output) -> 
         }
     };
     match action {
-        Action::List { filter, after, limit } => {
+        JobsAction::List { filter, after, limit } => {
             let jobs = runners.list(filter.page(*after, *limit)).await.map_err(query_error)?;
             list(&jobs, *limit, output)
         }
-        Action::Show { id } => match runners.show(*id).await.map_err(query_error)? {
+        JobsAction::Show { id } => match runners.show(*id).await.map_err(query_error)? {
             Some(details) => {
                 let blocker = find_blocker(&runners, &details.job).await;
                 show(&details, blocker.as_ref(), output)
@@ -167,16 +52,16 @@ pub(crate) async fn jobs(node: &Node, command: &JobsCommand, output: Output) -> 
                 Err(CommandError::Failed(format!("no job {id} exists; completed jobs are deleted")))
             }
         },
-        Action::Retry(jobs) => change::run(&runners, RETRY, jobs, output).await,
-        Action::Hold(jobs) => change::run(&runners, HOLD, jobs, output).await,
-        Action::Delete(jobs) => change::run(&runners, DELETE, jobs, output).await,
-        Action::Cancel(jobs) => change::run(&runners, CANCEL, jobs, output).await,
-        Action::Pause(it) => {
+        JobsAction::Retry(jobs) => change::run(&runners, RETRY, jobs, output).await,
+        JobsAction::Hold(jobs) => change::run(&runners, HOLD, jobs, output).await,
+        JobsAction::Delete(jobs) => change::run(&runners, DELETE, jobs, output).await,
+        JobsAction::Cancel(jobs) => change::run(&runners, CANCEL, jobs, output).await,
+        JobsAction::Pause(it) => {
             change::warn_if_not_served(node, &it.method);
             change::set_paused(&runners, &it.method, true, output).await
         }
-        Action::Resume(it) => change::set_paused(&runners, &it.method, false, output).await,
-        Action::Migration { .. } => print_migration(command),
+        JobsAction::Resume(it) => change::set_paused(&runners, &it.method, false, output).await,
+        JobsAction::Migration { .. } => print_migration(command),
     }
 }
 
@@ -201,16 +86,6 @@ fn names(queues: &[KnownQueue]) -> String {
 
 fn query_error(error: CallError<String>) -> CommandError {
     CommandError::not_run(error.to_string(), error.is_denied_by_policy())
-}
-
-pub(crate) async fn fetch_counts(node: &Node, queue: &KnownQueue) -> Result<Vec<JobCount>, String> {
-    queue.client(node)?.counts().await.map_err(|error| error.to_string())
-}
-
-pub(crate) async fn paused_methods(node: &Node, queue: &KnownQueue) -> Result<Vec<String>, String> {
-    queue.client(node)?.paused().no_wait().await.map_err(|error| {
-        format!("cannot read the paused methods of queue `{}`: {error}", queue.name)
-    })
 }
 
 async fn counts(node: &Node, queues: &[KnownQueue], output: Output) -> CommandResult {
@@ -305,16 +180,6 @@ async fn find_blocker(runners: &JobAdminClient, job: &Job) -> Option<Job> {
     let key = job.key.clone().filter(|_| job.state == JobState::Blocked)?;
     let jobs = runners.list(JobFilter { key: Some(key), ..JobFilter::default() }).await.ok()?;
     jobs.into_iter().find(|other| other.state != JobState::Blocked && other.id != job.id)
-}
-
-/// Whether all jobs with this ordering key are blocked, so that none of them will ever unblock it.
-pub(crate) async fn is_stranded(
-    runners: &JobAdminClient,
-    key: &str,
-) -> Result<bool, CallError<String>> {
-    let filter = JobFilter { key: Some(key.to_owned()), limit: MAX_ROWS, ..JobFilter::default() };
-    let jobs = runners.list(filter).await?;
-    Ok(!jobs.is_empty() && jobs.iter().all(|job| job.state == JobState::Blocked))
 }
 
 fn show(details: &JobDetails, blocker: Option<&Job>, output: Output) -> CommandResult {

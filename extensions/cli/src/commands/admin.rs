@@ -1,0 +1,21 @@
+//! Checks whether the access policy lets this CLI administer the cluster.
+
+use macula::trust::access::Permission;
+use nebula::Node;
+
+use crate::error::{CommandError, CommandResult};
+
+/// For the commands that would otherwise mistake a denial for an empty result.
+pub(crate) fn require_admin(node: &Node, diagnostics_method: &str) -> CommandResult {
+    let needed = Permission::Administer("nebula.node", diagnostics_method);
+    let denial = node.mesh().denial(node.id(), needed);
+    denial.map_or(Ok(()), |denial| Err(CommandError::Denied(denial.to_string())))
+}
+
+/// For the administrative commands whose errors have no typed cause: the CLI's own policy decides.
+pub(crate) fn classify_admin_error(node: &Node, error: CommandError) -> CommandError {
+    match error {
+        CommandError::NotRun(text) => CommandError::not_run(text, require_admin(node, "").is_err()),
+        error => error,
+    }
+}
