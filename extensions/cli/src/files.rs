@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::io;
 use std::path::Path;
 
-use macula::disk;
+use nebula::extend::util::disk;
 
 use crate::error::{CommandError, CommandResult};
 

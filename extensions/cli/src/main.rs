@@ -11,7 +11,7 @@ macro_rules! eprintln {
     ($($arg:tt)*) => {{
         use std::io::Write as _;
         let written = writeln!(std::io::stderr(), $($arg)*);
-        macula::discard::Discard::discard(written, "there is nowhere to report it");
+        nebula::extend::util::Discard::discard(written, "there is nowhere to report it");
     }};
 }
 
@@ -32,8 +32,8 @@ use std::io::IsTerminal as _;
 use std::process::ExitCode;
 
 use clap::FromArgMatches as _;
-use macula::discard::Discard as _;
 use nebula::Node;
+use nebula::extend::util::Discard as _;
 
 use self::cli::{Cli, CliCommand, PolicyCommand, complete};
 use self::commands::admin::classify_admin_error;

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use clap_complete::CompletionCandidate;
-use macula::identity::{Cookie, Realm};
 use nebula::call::TraceContext;
+use nebula::extend::settings::{Cookie, Realm, check_seed};
 
 /// Maximum duration that an option accepts.
 const MAX_DURATION: Duration = Duration::from_secs(366 * 24 * 3600);
@@ -40,7 +40,7 @@ pub(crate) fn realm(text: &str) -> Result<String, String> {
 }
 
 pub(crate) fn seed(text: &str) -> Result<String, String> {
-    macula::check_seed(text).map(|()| text.to_owned()).map_err(|error| error.to_string())
+    check_seed(text).map(|()| text.to_owned()).map_err(|error| error.to_string())
 }
 
 /// Validates a context name, which is also used as a file name.
@@ -58,7 +58,7 @@ pub(crate) fn context_name(text: &str) -> Result<String, &'static str> {
 /// Parses seconds, or a number with a unit.
 pub(crate) fn duration(text: &str) -> Result<Duration, &'static str> {
     let unit = if text.contains(char::is_alphabetic) { "" } else { "s" };
-    let time = nebula_util::duration::parse(&[text, unit].concat());
+    let time = nebula::extend::util::duration::parse(&[text, unit].concat());
     let time = time.ok().filter(|time| *time <= MAX_DURATION);
     time.ok_or("expected a duration of at most one year, such as `500ms`, `30s`, `15m` or `2h`")
 }

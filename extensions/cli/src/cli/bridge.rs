@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use clap::{Args, ValueHint};
+use nebula::extend::settings::{parse_advertise, parse_listen};
 use nebula_federation::Quota;
 
 use crate::connect::NodeOptions;
@@ -53,16 +54,16 @@ pub(crate) struct BridgeCommand {
     pub(crate) outer_seed: Vec<String>,
     /// UDP address to listen on in the outer realm
     #[arg(long, value_name = "IP:PORT", default_value = "0.0.0.0:9444")]
-    #[arg(value_parser = macula::parse_listen)]
+    #[arg(value_parser = parse_listen)]
     pub(crate) outer_listen: SocketAddr,
     /// Address at which other bridges reach this bridge, if it differs from `--outer-listen`
-    #[arg(long, value_name = "IP:PORT", value_parser = macula::parse_advertise)]
+    #[arg(long, value_name = "IP:PORT", value_parser = parse_advertise)]
     pub(crate) outer_advertise: Option<SocketAddr>,
     /// Connect to all bridges of the outer realm, not only to those that this one needs
     #[arg(long)]
     pub(crate) full_mesh: bool,
     /// Fixed UDP address to listen on in this cluster
-    #[arg(long, value_name = "IP:PORT", value_parser = macula::parse_listen)]
+    #[arg(long, value_name = "IP:PORT", value_parser = parse_listen)]
     pub(crate) listen: Option<SocketAddr>,
     /// Maximum number of calls in flight for each remote cluster
     #[arg(long, value_name = "N", default_value_t = Quota::default().calls)]

@@ -54,7 +54,7 @@ pub(crate) struct CallCommand {
 fn header(text: &str) -> Result<(String, String), String> {
     let (name, value) = text.split_once('=').ok_or("expected NAME=VALUE, such as `tenant=acme`")?;
     let name = name.to_ascii_lowercase();
-    macula::rpc::Headers::new().insert(&name, value).map_err(|error| error.to_string())?;
+    nebula::Headers::new().insert(&name, value).map_err(|error| error.to_string())?;
     Ok((name, value.to_owned()))
 }
 

@@ -6,8 +6,8 @@ use std::time::Duration;
 use clap::{CommandFactory as _, Parser as _};
 use clap_complete::env::Shells;
 use clap_complete::{CompleteEnv, CompletionCandidate, Shell};
-use macula::discard::Discard as _;
 use nebula::Node;
+use nebula::extend::util::Discard as _;
 use tokio::time::timeout;
 
 use super::Cli;

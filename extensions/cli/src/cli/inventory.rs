@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, Read as _};
 
+use nebula::extend::util::text;
+
 use crate::output::truncate;
 
 const MAX_BYTES: u64 = 64 << 20;
@@ -39,7 +41,7 @@ pub(crate) fn format(names: &[&str]) -> String {
 
 /// Whether the name means itself in a file, in `--among` and on a terminal.
 pub(crate) fn is_plain(name: &str) -> bool {
-    let is_special = |c| is_separator(c) || c == '"' || macula::text::is_hidden(c);
+    let is_special = |c| is_separator(c) || c == '"' || text::is_hidden(c);
     !name.starts_with('#') && !name.contains(is_special)
 }
 

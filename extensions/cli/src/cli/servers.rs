@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use clap::Args;
 use clap::builder::FalseyValueParser;
 use clap_complete::ArgValueCandidates as Names;
+use nebula::extend::settings::{parse_advertise, parse_listen};
 
 use super::complete;
 use crate::connect::NodeOptions;
@@ -14,7 +15,7 @@ use crate::values::{MethodName, method, token};
 pub(crate) struct DashboardCommand {
     /// Address to listen on
     #[arg(long, value_name = "IP:PORT", default_value = "127.0.0.1:7070")]
-    #[arg(value_parser = macula::parse_listen)]
+    #[arg(value_parser = parse_listen)]
     pub(crate) listen: SocketAddr,
     /// Access token for browsers; generated if unset and the address is not loopback
     #[arg(long, env = "NEBULA_TOKEN", hide_env_values = true, value_parser = token)]
@@ -25,7 +26,7 @@ pub(crate) struct DashboardCommand {
 pub(crate) struct GatewayCommand {
     /// Address to listen on
     #[arg(long, value_name = "IP:PORT", default_value = "127.0.0.1:8080")]
-    #[arg(value_parser = macula::parse_listen)]
+    #[arg(value_parser = parse_listen)]
     pub(crate) listen: SocketAddr,
     /// Method to expose, such as `Users.find` (repeatable)
     #[arg(long, value_name = "SERVICE.METHOD", value_parser = method)]
@@ -67,7 +68,7 @@ pub(crate) struct GatewayCommand {
     #[arg(long, value_name = "URL")]
     pub(crate) origin: Vec<String>,
     /// Fixed UDP address to listen on in the cluster
-    #[arg(long, value_name = "IP:PORT", value_parser = macula::parse_listen)]
+    #[arg(long, value_name = "IP:PORT", value_parser = parse_listen)]
     pub(crate) node_listen: Option<SocketAddr>,
     /// Do not compress responses with gzip
     #[arg(long, env = "NEBULA_NO_COMPRESSION", value_parser = FalseyValueParser::new())]
@@ -83,14 +84,14 @@ pub(crate) struct GatewayCommand {
 pub(crate) struct RelayCommand {
     /// UDP address to listen on
     #[arg(long, value_name = "IP:PORT", default_value = "0.0.0.0:9443")]
-    #[arg(value_parser = macula::parse_listen)]
+    #[arg(value_parser = parse_listen)]
     pub(crate) listen: SocketAddr,
     /// Address at which nodes reach the relay, if it differs from `--listen`
-    #[arg(long, value_name = "IP:PORT", value_parser = macula::parse_advertise)]
+    #[arg(long, value_name = "IP:PORT", value_parser = parse_advertise)]
     pub(crate) advertise: Option<SocketAddr>,
     /// Also listen on this TCP address, such as `0.0.0.0:443`, for networks that block UDP; accepts
     /// TLS, and plain HTTP from an ingress
-    #[arg(long, value_name = "IP:PORT", value_parser = macula::parse_listen)]
+    #[arg(long, value_name = "IP:PORT", value_parser = parse_listen)]
     pub(crate) tcp: Option<SocketAddr>,
     /// Rate limit for the traffic forwarded for each node
     #[arg(long, value_name = "BYTES")]

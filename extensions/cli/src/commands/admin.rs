@@ -1,14 +1,15 @@
 //! Checks whether the access policy lets this CLI administer the cluster.
 
-use macula::trust::access::Permission;
 use nebula::Node;
+use nebula::extend::NodeExt as _;
+use nebula::trust::access::Permission;
 
 use crate::error::{CommandError, CommandResult};
 
 /// For the commands that would otherwise mistake a denial for an empty result.
 pub(crate) fn require_admin(node: &Node, diagnostics_method: &str) -> CommandResult {
     let needed = Permission::Administer("nebula.node", diagnostics_method);
-    let denial = node.mesh().denial(node.id(), needed);
+    let denial = node.access().denial(node.id(), needed);
     denial.map_or(Ok(()), |denial| Err(CommandError::Denied(denial.to_string())))
 }
 

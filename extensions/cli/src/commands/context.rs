@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::{fs, io};
 
-use macula::identity::Cookie;
+use nebula::extend::settings::Cookie;
 use serde_json::json;
 
 use crate::cli::ContextCommand;

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use clap_complete::CompletionCandidate;
+use nebula::extend::settings::config_dir;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
@@ -34,7 +35,7 @@ pub(crate) struct ContextDir(PathBuf);
 
 impl ContextDir {
     pub(crate) fn open() -> Result<Self, CommandError> {
-        let dir = macula::identity::config_dir(|name| std::env::var_os(name));
+        let dir = config_dir(|name| std::env::var_os(name));
         let no_dir_error = || {
             CommandError::NotRun(
                 "cannot locate the context directory; set HOME or MACULA_CONFIG_DIR".to_owned(),

@@ -9,9 +9,10 @@ mod target;
 use std::net::{Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
-use macula::discard::Discard as _;
-use macula::identity::CookieError;
 use nebula::diagnostics::IncidentKind;
+use nebula::extend::NodeExt as _;
+use nebula::extend::settings::{CookieError, local_realms};
+use nebula::extend::util::Discard as _;
 use nebula::nodes::StartError;
 use nebula::trust::TrustError;
 use nebula::{Node, NodeBuilder};
@@ -70,17 +71,17 @@ async fn wait_for_cluster(
     started: Instant,
 ) -> Result<Node, CommandError> {
     let remaining = target.connect_timeout.saturating_sub(started.elapsed());
-    let has_found_node = || !node.mesh().view().nodes().is_empty();
+    let has_found_node = || !node.membership().view().nodes().is_empty();
     if node.wait_for_nodes(1, remaining).await.is_ok() || has_found_node() {
         timeout(ANNOUNCEMENT_TIMEOUT, wait_for_snapshot(&node))
             .await
             .discard("commands show missing data");
         return Ok(node);
     }
-    let attempts = node.mesh().joining().borrow().tried.clone();
+    let attempts = node.membership().joining().borrow().tried.clone();
     let attempts =
         Vec::from_iter(attempts.iter().map(|it| format!("{}: {}", it.target, it.outcome)));
-    let proxy = node.mesh().incidents().into_iter().find(|it| it.kind == IncidentKind::ProxyFailed);
+    let proxy = node.incidents().list().into_iter().find(|it| it.kind == IncidentKind::ProxyFailed);
     node.shutdown().await.discard("a hidden node has nothing to hand over");
     let mut text = format!("cannot find a node of realm `{}`", target.realm);
     if !attempts.is_empty() {
@@ -155,7 +156,7 @@ fn no_node_error(target: &TargetCluster, reason: &str) -> CommandError {
 /// Waits until the node snapshot has caught up with membership, which it lags slightly.
 async fn wait_for_snapshot(node: &Node) {
     // Polls, because `Node` offers no notification for a new snapshot.
-    while node.nodes().len() < node.mesh().view().nodes().len() {
+    while node.nodes().len() < node.membership().view().nodes().len() {
         sleep(Duration::from_millis(5)).await;
     }
 }
@@ -192,7 +193,7 @@ pub(crate) async fn default_listen_address(target: &TargetCluster) -> Option<Soc
         ..target.clone()
     };
     let wildcard = SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0));
-    if !target.has_seeds() && !macula::local_realms(None).contains(&target.realm) {
+    if !target.has_seeds() && !local_realms(None).contains(&target.realm) {
         return Some(wildcard);
     }
     let Ok(node) = connect_with(&target, builder(&target, "nebula-cli")).await else {

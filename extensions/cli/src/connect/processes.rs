@@ -11,6 +11,8 @@ use std::io::Read as _;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
+use nebula::extend::settings::{config_dir, parse_listen};
+
 use super::certs::CERTS_VARIABLE;
 use super::{COOKIE_VARIABLE, DEFAULT_REALM};
 
@@ -113,7 +115,7 @@ fn variables(process: &Path) -> Option<EnvVars> {
 fn configured_node(variables: &EnvVars) -> Option<(String, SocketAddr)> {
     variables.iter().find_map(|(name, value)| {
         let prefix = name.strip_suffix("__LISTEN")?;
-        let mut addr = macula::parse_listen(value).ok().filter(|addr| addr.port() != 0)?;
+        let mut addr = parse_listen(value).ok().filter(|addr| addr.port() != 0)?;
         if addr.ip().is_unspecified() {
             addr.set_ip(Ipv4Addr::LOCALHOST.into());
         }
@@ -143,7 +145,7 @@ fn address_files(
 }
 
 fn cookie_in_file(process: &Path, variables: &EnvVars, realm: &str) -> Option<String> {
-    let dir = macula::identity::config_dir(|name| variables.get(name).map(OsString::from))?;
+    let dir = config_dir(|name| variables.get(name).map(OsString::from))?;
     read_if_owned(process, &resolve_in_process(process, &dir).join(format!("{realm}.cookie")))
 }
 

@@ -5,6 +5,8 @@ use std::env;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use nebula::extend::settings::{config_dir, local_realms};
+
 use super::ClusterOptions;
 use super::certs::CliCertificate;
 use super::context::{Context, ContextDir};
@@ -74,7 +76,7 @@ impl TargetCluster {
         {
             return base.with_context(name, context, options);
         }
-        let mut local = macula::local_realms(None);
+        let mut local = local_realms(None);
         local.retain(|realm| matches_realm(realm));
         // Containers may share a runtime directory, so the realm in the environment comes first.
         let env_node = super::processes::from_env()
@@ -155,7 +157,7 @@ impl TargetCluster {
 }
 
 fn is_in_cookie_file(cookie: &str, realm: &str) -> bool {
-    let dir = macula::identity::config_dir(|name| env::var_os(name));
+    let dir = config_dir(|name| env::var_os(name));
     let stored =
         dir.and_then(|dir| std::fs::read_to_string(dir.join(format!("{realm}.cookie"))).ok());
     stored.is_some_and(|stored| stored == cookie)

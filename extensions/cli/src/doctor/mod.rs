@@ -20,8 +20,10 @@ use std::collections::BTreeSet;
 use std::net::UdpSocket;
 use std::time::Duration;
 
-use macula::discard::Discard as _;
 use nebula::Node;
+use nebula::extend::NodeExt as _;
+use nebula::extend::settings::local_realms;
+use nebula::extend::util::Discard as _;
 use serde_json::json;
 
 use self::causes::Dependencies;
@@ -108,7 +110,8 @@ pub(crate) fn diagnose(
     snapshot: &ClusterSnapshot,
     jobs: Vec<Finding>,
 ) -> Vec<Finding> {
-    let seeds = cluster::seeds::check_cli_seeds(&node.mesh().joining().borrow().tried, snapshot);
+    let seeds =
+        cluster::seeds::check_cli_seeds(&node.membership().joining().borrow().tried, snapshot);
     [seeds, cluster::bridges::check_bridges(node), run_checks(snapshot), jobs].concat()
 }
 
@@ -212,7 +215,7 @@ fn describe_cluster(target: &TargetCluster, snapshot: &ClusterSnapshot) -> Strin
 /// The advice if the CLI cannot connect, which depends on its seeds and on the realms that have
 /// nodes on this machine.
 fn remedy_for_no_node(target: &TargetCluster) -> String {
-    let local_realms = macula::local_realms(None);
+    let local_realms = local_realms(None);
     if local_realms.contains(&target.realm) && !target.only_seeds && !target.has_seeds() {
         return format!(
             "nodes of realm `{}` run on this machine; check that the CLI uses their cluster \

@@ -9,7 +9,7 @@ use std::cmp::Ordering;
 use std::io::{self, IsTerminal as _, Write as _};
 use std::sync::OnceLock;
 
-use macula::text::{Safe, is_hidden};
+use nebula::extend::util::text::{Safe, is_hidden};
 use ratatui::crossterm::terminal;
 use ratatui::text::Span;
 use serde_json::Value;

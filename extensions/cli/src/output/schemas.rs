@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use macula::text::Safe;
+use nebula::extend::util::text::Safe;
 use nebula::nodes::{SchemaDefinitions, ServiceDescription};
 use serde_json::Value;
 

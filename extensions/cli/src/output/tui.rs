@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use macula::discard::Discard as _;
+use nebula::extend::util::Discard as _;
 use ratatui::crossterm::event::{self, Event, KeyCode, KeyEventKind, KeyModifiers};
 use ratatui::{DefaultTerminal, Frame};
 use tokio::sync::mpsc;

@@ -5,9 +5,9 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use macula::discard::Discard as _;
 use nebula::Node;
 use nebula::diagnostics::{Departure, is_internal_service};
+use nebula::extend::util::Discard as _;
 use nebula::nodes::NodeInfo;
 use serde::Serialize;
 use tokio::time::{sleep, timeout};

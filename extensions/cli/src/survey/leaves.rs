@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use macula::fleet::HUB;
 use nebula::diagnostics::Departure;
 use nebula::extend::bridging::any_cluster;
+use nebula::extend::directory::HUB;
 use nebula::nodes::{LeafInfo, Leaves};
 use nebula::{Node, Selector};
 use serde::Serialize;

@@ -19,9 +19,10 @@ use std::time::{Duration, SystemTime};
 
 use futures_util::{StreamExt as _, stream};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
-use macula::discard::Discard as _;
 use nebula::Node;
 use nebula::diagnostics::{Departure, NodeReport};
+use nebula::extend::NodeExt as _;
+use nebula::extend::util::Discard as _;
 use nebula::lock::HeldLock;
 use nebula::nodes::{NodeId, NodeInfo};
 use tokio::sync::watch;
@@ -62,7 +63,7 @@ pub(crate) struct ReportResponse {
 
 /// Describes the members that are missing from all results, because the CLI does not trust them.
 fn omitted_members(node: &Node) -> Vec<String> {
-    let omitted = node.mesh().omitted_members().into_iter();
+    let omitted = node.trust().omitted_members().into_iter();
     let mut omitted = Vec::from_iter(omitted.map(|(name, error)| format!("{name} ({error})")));
     omitted.sort();
     omitted
@@ -82,7 +83,7 @@ pub(crate) fn note_omitted_members(node: &Node) {
 
 /// Says which members are known only by their addresses, on stderr.
 pub(crate) fn note_unannounced_members(node: &Node) {
-    let view = node.mesh().view();
+    let view = node.membership().view();
     let unknown = view.nodes().iter().filter(|member| member.record.is_none());
     let unknown = Vec::from_iter(unknown.map(|member| member.addr.to_string()));
     if !unknown.is_empty() {
@@ -189,7 +190,7 @@ pub(crate) fn watch_departures(node: &Node) -> watch::Receiver<Vec<Departure>> {
     let node = node.clone();
     let (sender, departures) = watch::channel(Vec::new());
     tokio::spawn(async move {
-        let mut changes = node.mesh().watch_view();
+        let mut changes = node.membership().watch_view();
         while !sender.is_closed() {
             let history = node.cluster().history().await;
             // If no node responded, keep the previous list.

@@ -1,5 +1,6 @@
 //! Explains why a service or a method has no provider.
 
+use nebula::extend::NodeExt as _;
 use nebula::{CallError, Node};
 
 use super::has_hubs;
@@ -14,7 +15,7 @@ pub(crate) async fn no_provider_error(
     service: &str,
     error: &CallError,
 ) -> CommandError {
-    if let Some(denial) = node.mesh().ignored_providers(service).first() {
+    if let Some(denial) = node.access().ignored_providers(service).first() {
         return CommandError::Denied(format!("`{service}` has no permitted provider: {denial}"));
     }
     let departures = node.cluster().history().await.departures;
@@ -43,8 +44,7 @@ pub(crate) async fn no_provider_error(
 pub(crate) async fn unknown_method_error(node: &Node, name: &MethodName) -> Option<CommandError> {
     // If the policy does not let the CLI call the method, the service is not asked to describe
     // itself, because the request would appear as a denial in the provider's audit log.
-    let needed = node.mesh().permission_to_call(&name.service, &name.method);
-    if needed.is_some_and(|permission| !node.mesh().is_granted(node.id(), permission))
+    if !node.access().may_call(&name.service, &name.method)
         && !node.cluster().instances(&name.service).is_empty()
     {
         return None;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use futures_util::future::join_all;
 use nebula::diagnostics::is_internal_service;
-use nebula::extend::inspect::{ServiceRoster, machine_with_majority};
+use nebula::extend::inspect::{self, ServiceRoster, machine_with_majority};
 use nebula::{Node, Selector};
 
 use crate::rows::NamedReport;
@@ -26,9 +26,7 @@ pub(crate) async fn rosters(
     let (any, services) = (Selector::any(), services.into_iter());
     let services = services.filter(|name| !is_internal_service(name));
     let mut rosters = Vec::new();
-    for roster in
-        join_all(services.map(|name| nebula::extend::inspect::roster(node, name, &any))).await
-    {
+    for roster in join_all(services.map(|name| inspect::roster(node, name, &any))).await {
         // The roster of all nodes is replaced by narrower ones, if there are selectors for them.
         let mut selectors = Vec::from_iter(roster.groups.iter().map(nebula::nodes::tag));
         // Without the contract's selector, the nodes of all roles in the topology would count.
@@ -37,7 +35,7 @@ pub(crate) async fn rosters(
         }
 
         for selector in &selectors {
-            rosters.push(nebula::extend::inspect::roster(node, &roster.service, selector).await);
+            rosters.push(inspect::roster(node, &roster.service, selector).await);
         }
         if selectors.is_empty() {
             rosters.push(roster);

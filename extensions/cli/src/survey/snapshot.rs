@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
 use nebula::diagnostics::{ClusterHistory, Departure, IncidentKind};
+use nebula::extend::NodeExt as _;
 use nebula::extend::inspect::ServiceRoster;
 use nebula::lock::HeldLock;
 use nebula::nodes::NodeId;
@@ -120,7 +121,7 @@ impl ClusterSnapshot {
         // Drop the responses of nodes that have departed in the meantime.
         responses.retain(|response| node.nodes().get(response.id).is_some());
 
-        let view = node.mesh().view();
+        let view = node.membership().view();
         let records = view.nodes().iter().filter_map(|node| node.record.as_ref());
         let topology_count =
             BTreeSet::from_iter(records.filter_map(|record| record.topology)).len();
@@ -129,9 +130,9 @@ impl ClusterSnapshot {
 
         let cli = CliTrust {
             id: node.id(),
-            status: node.mesh().trust_status(),
-            revocations: node.mesh().revocations(),
-            private_revocations: node.mesh().private_revocations(),
+            status: node.trust().status(),
+            revocations: node.trust().revocations(),
+            private_revocations: node.trust().private_revocations(),
             omitted: omitted_members(node),
             issuers: BTreeMap::new(),
         };

@@ -12,6 +12,7 @@ use std::time::Duration;
 use nebula::call::{KEY_HEADER, RawCall};
 use nebula::codec::Wire;
 use nebula::extend::bridging::any_cluster;
+use nebula::extend::inspect;
 use nebula::extend::work::TRACEPARENT_HEADER;
 use nebula::nodes::ServiceDescription;
 use nebula::{CallError, Node};
@@ -172,9 +173,7 @@ async fn describe_on_leaves(
     call: &CallCommand,
 ) -> Result<Option<ServiceDescription>, CommandError> {
     let request = node.call_raw(&call.method.service, &call.method.method, Value::Null).leaves();
-    match nebula::extend::inspect::describe(with_options(request, call).timeout(DESCRIBE_TIMEOUT))
-        .await
-    {
+    match inspect::describe(with_options(request, call).timeout(DESCRIBE_TIMEOUT)).await {
         Ok(service) => Ok(Some(service)),
         // The call itself reports why, and has an entry for each named leaf.
         Err(CallError::NoProvider(_)) => Ok(None),

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use nebula::extend::{NodeExt as _, inspect};
 use nebula::nodes::ServiceDescription;
 use nebula::{CallError, Node};
 use serde_json::{Value, json};
@@ -166,10 +167,7 @@ async fn describe_on_leaf(
     service: &str,
     methods: &[String],
 ) -> Result<ServiceDescription, CallError> {
-    let is_denied = |method: &&String| {
-        let needed = node.mesh().permission_to_call(service, method);
-        needed.is_some_and(|it| !node.mesh().is_granted(node.id(), it))
-    };
+    let is_denied = |method: &&String| !node.access().may_call(service, method);
     let method = methods.iter().min_by_key(is_denied).map_or("", String::as_str);
-    nebula::extend::inspect::describe(node.call_raw(service, method, Value::Null).leaves()).await
+    inspect::describe(node.call_raw(service, method, Value::Null).leaves()).await
 }

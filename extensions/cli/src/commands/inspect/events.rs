@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use nebula::Node;
+use nebula::extend::NodeExt as _;
 use nebula::pubsub::Pattern;
 use serde_json::json;
 use tokio::time::sleep;
@@ -63,7 +64,7 @@ async fn watch_connection(node: &Node) -> CommandError {
     let mut was_connected = true;
     loop {
         sleep(CONNECTION_POLL_INTERVAL).await;
-        if let Err(error) = node.mesh().check_certificate() {
+        if let Err(error) = node.trust().check_certificate() {
             return CommandError::NoNodeFound(format!("cannot follow events: {error}"));
         }
         let is_connected = !remote_nodes(node).is_empty();

@@ -5,9 +5,9 @@ mod work;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use macula::sync::Mutex;
 use nebula::Node;
 use nebula::diagnostics::NodeReport;
+use nebula::extend::util::Mutex;
 use nebula::nodes::NodeId;
 use ratatui::Frame;
 use ratatui::crossterm::event::KeyCode;

@@ -9,6 +9,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use nebula::diagnostics::IncidentKind;
+use nebula::extend::bridging::any_cluster;
+use nebula::extend::inspect;
 use nebula::{Node, Selector};
 use serde_json::json;
 use tokio::time::timeout;
@@ -57,7 +59,7 @@ pub(crate) async fn why(
     let from_contract = contract_selector(&responses, method).filter(|_| on.is_none());
     let on = on.or(from_contract.as_ref());
     let selector = on.cloned().unwrap_or_else(Selector::any);
-    let roster = nebula::extend::inspect::roster(node, &method.service, &selector).await;
+    let roster = inspect::roster(node, &method.service, &selector).await;
 
     // A keyed call does not cross a bridge unless it names the other cluster.
     let stays_local = is_keyed_and_imported(node, &method.service).await;
@@ -210,10 +212,8 @@ async fn why_leaves(
 ) -> CommandResult {
     let name = format!("{}.{}", method.service, method.method);
     let call = node.call_raw(&method.service, &method.method, json!([])).leaves();
-    let targets = nebula::extend::inspect::leaf_targets(
-        &on.into_iter().fold(call, |call, selector| call.on(selector)),
-    )
-    .await;
+    let targets =
+        inspect::leaf_targets(&on.into_iter().fold(call, |call, selector| call.on(selector))).await;
 
     let eligible = Vec::from_iter(targets.nodes.iter().map(|leaf| leaf.name.to_string()));
     let others = Vec::from_iter(targets.missing.iter().map(|name| {
@@ -240,7 +240,7 @@ async fn why_leaves(
 }
 
 async fn is_keyed_and_imported(node: &Node, service: &str) -> bool {
-    if node.cluster().instances(&nebula::extend::bridging::any_cluster(service)).is_empty() {
+    if node.cluster().instances(&any_cluster(service)).is_empty() {
         return false;
     }
     let described = timeout(REPORTS_TIMEOUT, node.cluster().describe(service)).await;

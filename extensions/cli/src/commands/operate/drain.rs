@@ -9,8 +9,8 @@ use std::io::{self, IsTerminal as _};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use macula::discard::Discard as _;
 use nebula::diagnostics::is_internal_service;
+use nebula::extend::util::Discard as _;
 use nebula::nodes::NodeInfo;
 use nebula::{CallError, Node};
 use serde_json::json;

@@ -6,9 +6,9 @@ use std::io::{self, IsTerminal as _};
 use std::process::ExitStatus;
 use std::time::Duration;
 
-use macula::discard::Discard as _;
-use macula::text::Safe;
 use nebula::Node;
+use nebula::extend::util::Discard as _;
+use nebula::extend::util::text::Safe;
 use nebula::lock::{Lock, LockError};
 use tokio::process::{Child, Command};
 use tokio::time::{Instant, sleep, timeout};

@@ -1,7 +1,8 @@
 //! The `voters` and `locks` commands, which show and change the Raft voters and list their locks.
 
-use macula::discard::Discard as _;
 use nebula::Node;
+use nebula::extend::NodeExt as _;
+use nebula::extend::util::Discard as _;
 use nebula_voter::{VoterError, VoterState, Voters};
 use serde_json::json;
 
@@ -163,7 +164,7 @@ fn command_error(error: VoterError) -> CommandError {
 }
 
 fn denied_voters_message(node: &Node) -> Option<String> {
-    let ignored = node.mesh().ignored_providers(nebula::extend::locks::SERVICE);
+    let ignored = node.access().ignored_providers(nebula::extend::locks::SERVICE);
     Some(format!("the policy ignores the voters: {}", ignored.first()?))
 }
 

@@ -7,7 +7,7 @@
 use std::fmt::Display;
 use std::path::Path;
 
-use macula::identity::{Cookie, CookieError};
+use nebula::extend::settings::{Cookie, CookieError};
 use nebula::{Node, NodeBuilder};
 use nebula_federation::{Bridge, BridgeError, Quota};
 

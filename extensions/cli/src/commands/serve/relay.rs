@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use macula::fleet::HUB;
+use nebula::extend::NodeExt as _;
+use nebula::extend::directory::HUB;
 use nebula::nodes::RelayLimits;
 use nebula::{Limits, NodeBuilder};
 
@@ -44,7 +45,7 @@ pub(crate) async fn relay(options: &ClusterOptions, relay: &cli::RelayCommand) -
         }
         error => error,
     })?;
-    let port = node.mesh().record(&node.id()).and_then(|record| record.tcp_port());
+    let port = node.membership().record(&node.id()).and_then(|record| record.tcp_port());
     let tcp = port.map(|port| format!(", and at TCP port {port}"));
     // Install the signal handlers first: a script may send a signal as soon as this line is
     // printed.

@@ -6,6 +6,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
+use nebula::extend::settings::config_dir;
+use nebula::extend::util::text;
 use nebula::trust::SpiffeId;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
@@ -17,8 +19,7 @@ use serde_json::json;
 use super::request::RequestedKey;
 use crate::cli::Validity;
 use crate::error::{CommandError, CommandResult, usage};
-use crate::files;
-use crate::files::access_error;
+use crate::files::{self, access_error};
 
 /// RFC 5280, section 4.1.2.5: a certificate without an expiry ends with the year 9999.
 const NO_EXPIRY: Duration = Duration::from_secs(253_402_300_799);
@@ -162,7 +163,7 @@ pub(super) fn never_expires(expires: SystemTime) -> bool {
 
 /// The default directory of a realm's CA. Without a realm, that of the only CA.
 pub(super) fn default_dir(realm: Option<&str>) -> Result<PathBuf, CommandError> {
-    let config = macula::identity::config_dir(|name| std::env::var_os(name));
+    let config = config_dir(|name| std::env::var_os(name));
     let config = config.ok_or_else(|| usage("cannot locate the CA; set `--ca` or HOME"))?;
     if let Some(realm) = realm {
         return Ok(config.join(format!("{realm}.ca")));
@@ -178,7 +179,7 @@ pub(super) fn default_dir(realm: Option<&str>) -> Result<PathBuf, CommandError> 
 
 fn read_text(path: &Path) -> Result<String, CommandError> {
     let bytes = fs::read(path).map_err(|error| access_error(path, &error))?;
-    macula::text::decode(&bytes).map_err(|error| invalid_file_error(path, error))
+    text::decode(&bytes).map_err(|error| invalid_file_error(path, error))
 }
 
 pub(super) fn invalid_file_error(path: &Path, error: impl std::fmt::Display) -> CommandError {

@@ -12,9 +12,10 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use futures_util::{StreamExt as _, stream};
-use nebula::nodes::{NodeId, NodeInfo};
+use nebula::extend::{NodeExt as _, inspect};
+use nebula::nodes::{self, NodeId, NodeInfo};
 use nebula::trust::{Certificate, CertificateError};
-use nebula::{Node, Selector, nodes};
+use nebula::{Node, Selector};
 use tokio::time::timeout;
 
 use crate::error::CommandError;
@@ -103,12 +104,12 @@ impl Certificates {
         hidden.remove(&node.id());
 
         let with_certificate = |member: NodeInfo| {
-            let certificate = node.mesh().certificate(&member.id());
+            let certificate = node.trust().certificate(&member.id());
             (member, certificate)
         };
         Self {
             members: remote_nodes(node).into_iter().map(with_certificate).collect(),
-            rejected: node.mesh().omitted_members(),
+            rejected: node.trust().omitted_members(),
             hidden,
             unreported,
         }
@@ -249,9 +250,7 @@ async fn hidden_peers(
     let status = timeout(REPORT_TIMEOUT, node.cluster().report(member)).await.ok()?.ok()?.trust?;
     let mut peers = status.hidden_peers?;
     if status.omitted_leaves > 0 {
-        for (certificate, holders) in
-            nebula::extend::inspect::leaf_certificates(node, member, name).await.ok()?
-        {
+        for (certificate, holders) in inspect::leaf_certificates(node, member, name).await.ok()? {
             peers.extend(holders.into_iter().map(|holder| (holder, certificate.clone())));
         }
     }

@@ -8,7 +8,7 @@ pub(crate) mod policy;
 mod request;
 pub(crate) mod revoke;
 
-use macula::identity::Cookie;
+use nebula::extend::settings::Cookie;
 
 use crate::cli::CookieCommand;
 use crate::error::{CommandError, CommandResult};

@@ -1,7 +1,8 @@
 //! The `policy` command, which validates an access policy.
 
-use macula::trust::PolicyStatus;
 use nebula::Node;
+use nebula::extend::NodeExt as _;
+use nebula::trust::PolicyStatus;
 use serde_json::json;
 
 use crate::cli::PolicyCommand;
@@ -15,9 +16,10 @@ pub(crate) fn run(
     output: Output,
 ) -> CommandResult {
     let mut records = Vec::new();
-    if let Some(mesh) = node.map(Node::mesh) {
+    if let Some(members) = node.map(Node::membership) {
         // Unlike the view, these records have the services that the CLI's own policy denies.
-        records.extend(mesh.view().nodes().iter().filter_map(|it| mesh.record(&it.id)));
+        records
+            .extend(members.view().nodes().iter().filter_map(|member| members.record(&member.id)));
     }
     let services = Vec::from_iter(records.iter().flat_map(|it| &it.services));
     let (PolicyStatus { mode, fingerprint, .. }, flaws) =

@@ -11,6 +11,7 @@ use std::path::Path;
 
 use der::asn1::{AnyRef, BitStringRef, UintRef};
 use der::{Decode as _, Encode as _};
+use nebula::extend::util::text;
 use rcgen::{PublicKeyData, SignatureAlgorithm};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateSigningRequestDer, alg_id};
@@ -38,7 +39,7 @@ impl RequestedKey {
     }
 
     fn decode(bytes: &[u8]) -> Result<Self, &'static str> {
-        let text = macula::text::decode(bytes).unwrap_or_default();
+        let text = text::decode(bytes).unwrap_or_default();
         // Java and Windows write an older label.
         let text = text.replace("NEW CERTIFICATE REQUEST", "CERTIFICATE REQUEST");
         let text = Vec::from_iter(text.lines().map(str::trim)).join("\n");

@@ -10,6 +10,7 @@ use std::io::{self, IsTerminal as _};
 use std::time::{Duration, SystemTime};
 
 use nebula::Node;
+use nebula::extend::NodeExt as _;
 use nebula::nodes::NodeInfo;
 use nebula::trust::{Certificate, Role, Utc};
 use serde_json::json;
@@ -29,7 +30,7 @@ const SYNC_TIMEOUT: Duration = Duration::from_secs(4);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(crate) async fn revoke(node: &Node, command: &RevokeCommand, output: Output) -> CommandResult {
-    let cli_certificate = node.mesh().certificate(&node.id()).ok_or_else(|| {
+    let cli_certificate = node.trust().certificate(&node.id()).ok_or_else(|| {
         CommandError::Usage("revocations need a certificate; set `--certs`".to_owned())
     })?;
     let Some(name) = &command.name else { return print_all(node, command, output).await };
@@ -109,9 +110,9 @@ async fn distribute(
     holders: &Holders,
 ) -> Result<Outcome, CommandError> {
     let Scope { name, cutoff } = scope;
-    node.mesh().revoke(name, cutoff).map_err(|error| CommandError::NotRun(error.to_string()))?;
+    node.trust().revoke(name, cutoff).map_err(|error| CommandError::NotRun(error.to_string()))?;
     let responses = wait_for_members(node, holders.remaining.clone()).await;
-    let outcome = Outcome::new(&node.mesh().trust_status(), &responses);
+    let outcome = Outcome::new(&node.trust().status(), &responses);
 
     if outcome.is_confirmed() {
         for holder in &holders.members {
@@ -163,7 +164,7 @@ async fn wait_for_members(node: &Node, members: Vec<NodeInfo>) -> Vec<ReportResp
     let deadline = Instant::now() + SYNC_TIMEOUT;
     let mut responses = query(node, members.clone()).await;
     loop {
-        let cli = node.mesh().trust_status();
+        let cli = node.trust().status();
         let is_pending = |response: &mut ReportResponse| {
             !synced_status(&cli, response).is_some_and(|status| status.has_stored_revocations)
         };
@@ -182,14 +183,14 @@ async fn wait_for_members(node: &Node, members: Vec<NodeInfo>) -> Vec<ReportResp
 /// Lists or exports the cluster's revocations, after fetching them from the members.
 async fn print_all(node: &Node, command: &RevokeCommand, output: Output) -> CommandResult {
     let responses = wait_for_members(node, remote_nodes(node)).await;
-    let cli = node.mesh().trust_status();
+    let cli = node.trust().status();
     if responses.iter().all(|response| synced_status(&cli, response).is_none()) {
         let text = "cannot fetch the revocations from any member; check that the CLI's `ca.crt` \
             has all their CAs, and see `nebula doctor`";
         return Err(CommandError::NotRun(text.to_owned()));
     }
 
-    let lost = node.mesh().private_revocations().into_iter();
+    let lost = node.trust().private_revocations().into_iter();
     let lost = Vec::from_iter(lost.map(|revocation| format!("`{}`", revocation.name)));
     if !lost.is_empty() {
         output::note(&format!(
@@ -199,7 +200,7 @@ async fn print_all(node: &Node, command: &RevokeCommand, output: Output) -> Comm
     }
 
     if command.export {
-        let exported = node.mesh().export_revocations();
+        let exported = node.trust().export_revocations();
         // A node takes an empty file for a failed export, so the file gets a comment.
         if exported.is_empty() {
             return output::line("# Nothing is revoked.");
@@ -207,7 +208,7 @@ async fn print_all(node: &Node, command: &RevokeCommand, output: Output) -> Comm
         return exported.lines().try_for_each(output::line);
     }
 
-    let revocations = node.mesh().revocations().into_iter();
+    let revocations = node.trust().revocations().into_iter();
     let rows = revocations.map(|it| vec![it.name, Utc(it.issued_until).to_string(), it.signer]);
     match output {
         Output::Json => {

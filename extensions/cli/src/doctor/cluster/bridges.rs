@@ -2,17 +2,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use macula::directory::ServiceRecord;
 use nebula::Node;
 use nebula::diagnostics::is_internal_service;
+use nebula::extend::NodeExt as _;
 use nebula::extend::bridging::{CLUSTERS_METADATA, IMPORTS_PREFIX, in_cluster};
+use nebula::extend::directory::ServiceRecord;
 
 use crate::doctor::finding::{Finding, notice, passed};
 use crate::doctor::ids::FindingId;
 use crate::output::join_limited;
 
 pub(crate) fn check_bridges(node: &Node) -> Vec<Finding> {
-    let view = node.mesh().view();
+    let view = node.membership().view();
     let mut clusters = BTreeMap::<_, (BTreeSet<_>, BTreeMap<_, _>)>::new();
     for record in view.nodes().iter().filter_map(|node| node.record.as_deref()) {
         for (cluster, import) in record.services.iter().flat_map(imports) {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use macula::{DEFAULT_PORT, Tried};
+use nebula::extend::settings::{DEFAULT_PORT, Tried};
 
 use crate::doctor::finding::{Finding, notice};
 use crate::doctor::ids::FindingId;

@@ -9,8 +9,9 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use futures_util::stream::{BoxStream, StreamExt as _};
-use macula::discard::Discard as _;
 use nebula::call::{Entry, NodeRef};
+use nebula::extend::inspect;
+use nebula::extend::util::Discard as _;
 use nebula::{CallError, Node};
 use serde_json::json;
 use tokio::signal::ctrl_c;
@@ -129,7 +130,7 @@ impl<'a> Rollout<'a> {
 
         let check = self.node.call_raw(service, method, json!([]));
         let why = if self.targets.are_leaves {
-            nebula::extend::inspect::leaf_targets(&check.leaves()).await.why
+            inspect::leaf_targets(&check.leaves()).await.why
         } else {
             check.available_nodes().is_empty().then(|| check.why())
         };

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use nebula::call::NodeRef;
-use nebula::extend::inspect::ServiceRoster;
+use nebula::extend::inspect::{self, ServiceRoster};
 use nebula::{Node, Selector};
 
 use super::Request;
@@ -30,11 +30,8 @@ impl Targets {
         if command.multicast.is_multicast() {
             missing.extend(request.missing_nodes().await);
             if command.among().is_empty() {
-                let selector = nebula::extend::inspect::selector(&request)
-                    .cloned()
-                    .unwrap_or_else(Selector::any);
-                roster =
-                    nebula::extend::inspect::roster(node, &command.method.service, &selector).await;
+                let selector = inspect::selector(&request).cloned().unwrap_or_else(Selector::any);
+                roster = inspect::roster(node, &command.method.service, &selector).await;
             }
         }
         Self {
@@ -48,7 +45,7 @@ impl Targets {
     }
 
     pub(super) async fn leaves(request: &Request<'_>) -> Self {
-        let found = nebula::extend::inspect::leaf_targets(&request).await;
+        let found = inspect::leaf_targets(&request).await;
         Self {
             are_leaves: true,
             nodes: found.nodes,

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::io::{self, IsTerminal as _};
 
-use macula::text::Safe;
+use nebula::extend::util::text::Safe;
 use nebula::{CallError, Node};
 use nebula_jobs::JobId;
 use nebula_jobs::admin::{Change, Job, JobAdminClient, JobState, MAX_ROWS};

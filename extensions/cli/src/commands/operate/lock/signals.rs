@@ -2,7 +2,7 @@
 
 use std::io;
 
-use macula::discard::Discard as _;
+use nebula::extend::util::Discard as _;
 use tokio::process::Child;
 
 #[derive(Clone, Copy, Eq, PartialEq)]
