@@ -4,9 +4,8 @@
 
 use std::collections::BTreeSet;
 
-use macula::directory::{MAX_METADATA_VALUE_BYTES, ServiceRecord};
+use nebula::extend::directory::{MAX_METADATA_VALUE_BYTES, ServiceRecord};
 
-use crate::names::is_cluster_name;
 use crate::wire_keys::AUDIENCE_METADATA;
 
 /// Cluster names, and prefixes that end with `*`.
@@ -22,9 +21,8 @@ impl Audience {
         self.0.extend(other.0);
     }
 
-    pub(crate) fn invalid_pattern(&self) -> Option<&String> {
-        let is_valid = |p: &str| p == "*" || is_cluster_name(p.trim_suffix('*'));
-        self.0.iter().find(|pattern| !is_valid(pattern))
+    pub(crate) fn patterns(&self) -> impl Iterator<Item = &String> {
+        self.0.iter()
     }
 
     pub(crate) fn includes_all(&self) -> bool {

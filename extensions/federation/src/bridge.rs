@@ -9,10 +9,11 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, Shared, join_all};
-use macula::cancel::SpawnOnDrop;
+use nebula::extend::NodeExt as _;
+use nebula::extend::bridging::{Endpoint, has_overload_protection};
+use nebula::extend::util::Discard as _;
+use nebula::extend::util::SpawnOnDrop;
 use nebula::{Node, NodeBuilder};
-use nebula_util::discard::Discard as _;
-use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use crate::directory::DirectoryWatcher;
@@ -173,10 +174,7 @@ impl BridgeBuilder {
         warn_if_audience_unauthenticated(&outer, [&services, &events]);
 
         let state = Arc::new(BridgeState {
-            usages: UsageTable::new(
-                quota,
-                nebula::extend::bridging::has_overload_protection(&inner),
-            ),
+            usages: UsageTable::new(quota, has_overload_protection(&inner)),
             cluster,
             inner,
             outer,
@@ -186,7 +184,7 @@ impl BridgeBuilder {
         // Stops the task that is spawned next, if the rest of the start fails or is cancelled.
         let stop_tasks = state.stopping.clone().drop_guard();
         let exports = Exports::new(&state.cluster, [&services, &events]);
-        let peering = exports.connect_to_importers(state.outer.mesh().clone());
+        let peering = exports.connect_to_importers(state.outer.clone());
         tokio::spawn(state.stopping.clone().run_until_cancelled_owned(peering).boxed());
 
         let watcher = DirectoryWatcher::start(Arc::clone(&state), services, events).await?;
@@ -205,11 +203,11 @@ fn shutdown_guard(node: &Node) -> SpawnOnDrop<()> {
 /// Fails if the two nodes share a realm or a secret, or if the outer node has a certificate that
 /// does not prove the cluster's name.
 fn check_trust(inner: &Node, outer: &Node, cluster: &str) -> Result<(), BridgeError> {
-    if inner.mesh().shares_realm_or_cookie(outer.mesh()) {
+    if Endpoint::new(inner).shares_realm_or_cookie(&Endpoint::new(outer)) {
         return Err(BridgeError::SameRealm);
     }
     let tag = cluster_tag(cluster);
-    match outer.mesh().certificate(&outer.id()) {
+    match outer.trust().certificate(&outer.id()) {
         Some(certificate) if !certificate.id.tags.contains(&tag) => {
             Err(BridgeError::MissingTag(tag))
         }
@@ -220,7 +218,7 @@ fn check_trust(inner: &Node, outer: &Node, cluster: &str) -> Result<(), BridgeEr
 fn warn_if_audience_unauthenticated(outer: &Node, lists: [&AllowList; 2]) {
     let mut exports = lists.into_iter().flat_map(|list| &list.exports);
     let restricted = exports.find(|(_, audience)| !audience.includes_all());
-    if let Some((export, _)) = restricted.filter(|_| !outer.mesh().requires_certificates()) {
+    if let Some((export, _)) = restricted.filter(|_| !outer.trust().requires_certificates()) {
         tracing::warn!(
             target: "nebula_federation::bridge",
             export,
@@ -243,8 +241,9 @@ async fn start_node(
     let node = node.start().await.map_err(|error| start_error(&error))?;
 
     let marker = bridge_marker(cluster);
-    let marker = imports.into_iter().fold(marker, |m, text| m.metadata(IMPORTS_METADATA, text));
-    if let Err(error) = node.mesh().serve(marker) {
+    let marker =
+        imports.into_iter().fold(marker, |marker, text| marker.metadata(IMPORTS_METADATA, text));
+    if let Err(error) = Endpoint::new(&node).serve(marker) {
         node.shutdown().await.discard("the start error is returned");
         return Err(start_error(&error));
     }
@@ -343,34 +342,17 @@ impl Bridge {
 
     fn shutdown_boxed(self) -> BoxFuture<'static, Result<(), BridgeError>> {
         Box::pin(async move {
-            let inner = self.inner().mesh();
-            let outer = self.outer().mesh();
-
             // Events are handed over first, because a draining node rejects the calls for that.
             self.state.shutdown_requested.cancel();
             self.watcher_stopped.clone().await;
 
-            for mesh in [inner, outer] {
-                mesh.drain();
-                mesh.limit_wait_for_lost_peers(self.grace);
-            }
-
-            // Every call needs both nodes, so neither may leave until all calls have finished.
-            let idle = async {
-                while inner.serving() + outer.serving() > 0 {
-                    inner.until_idle().await;
-                    outer.until_idle().await;
-                }
-            };
-
-            let drained = timeout(self.grace, idle).await;
-            // After the grace period, the remaining calls are aborted.
-            if drained.is_err() {
-                tokio::join!(inner.shutdown(Duration::ZERO), outer.shutdown(Duration::ZERO));
-            }
+            let (inner, outer) = (Endpoint::new(self.inner()), Endpoint::new(self.outer()));
+            let is_drained = inner.drain_with(&outer, self.grace).await;
 
             let (inner, outer) = tokio::join!(self.inner().shutdown(), self.outer().shutdown());
-            drained.map_err(|_| BridgeError::CallsCutOff(self.grace))?;
+            if !is_drained {
+                return Err(BridgeError::CallsCutOff(self.grace));
+            }
             inner.and(outer).map_err(BridgeError::node)
         })
     }

@@ -9,10 +9,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use macula::directory::{MAX_METADATA, MAX_METADATA_KEY_BYTES, MAX_METADATA_VALUE_BYTES, View};
-use macula::text::is_hidden;
-use macula::{IncidentCause, IncidentKind};
+use nebula::diagnostics::{IncidentCause, IncidentKind};
+use nebula::extend::NodeExt as _;
 use nebula::extend::bridging::BRIDGE_METHOD;
+use nebula::extend::bridging::Endpoint;
+use nebula::extend::directory::{
+    MAX_METADATA, MAX_METADATA_KEY_BYTES, MAX_METADATA_VALUE_BYTES, View,
+};
+use nebula::extend::util::text::is_hidden;
 use tokio::time::Instant;
 
 use crate::audience::is_offered_to;
@@ -75,8 +79,9 @@ impl Diagnosis {
         let name = Some(&*self.bridge.cluster);
         let records = inner.nodes().iter().filter_map(|node| node.record.as_deref());
         let members = records.filter(|record| cluster_of(record) == name).count();
-        let claimants =
-            offers::serving_records(outer).filter(|it| self.bridge.cluster_of(it) == name).count();
+        let claimants = offers::serving_records(outer)
+            .filter(|record| self.bridge.cluster_of(record) == name)
+            .count();
 
         let conflicts = &mut self.consecutive_name_conflicts;
         *conflicts = if claimants > members { conflicts.saturating_add(1) } else { 0 };
@@ -95,23 +100,23 @@ impl Diagnosis {
     /// Reports the state of the outer node's certificate through the inner node, because the
     /// cluster's operators do not watch the outer realm.
     pub(crate) fn check_outer_certificate(&self, services: &AllowList, events: &AllowList) {
-        let (inner, outer) = (self.bridge.inner.mesh(), self.bridge.outer.mesh());
-        if outer.certificate(&outer.id()).is_none() {
+        let (inner, outer) = (&self.bridge.inner, &self.bridge.outer);
+        if outer.trust().certificate(&outer.id()).is_none() {
             return;
         }
 
-        for incident in outer.incidents() {
+        for incident in outer.incidents().list() {
             if !TRUST_INCIDENTS.contains(&incident.kind) || incident.last > MAX_INCIDENT_AGE {
                 continue;
             }
 
             let subject = format!("{} (outer realm)", incident.subject);
-            inner.note_incident(incident.kind, &subject, &incident.detail);
+            inner.incidents().note(incident.kind, &subject, &incident.detail);
         }
 
         // If the outer certificate is no longer valid, the imports go missing and are reported for
         // that. The exports still look intact from this side, so they are reported here.
-        if let Err(error) = outer.check_certificate() {
+        if let Err(error) = outer.trust().check_certificate() {
             let reason = format!("the outer realm excludes this bridge: {error}");
             for name in services.exports.keys().chain(events.exports.keys()) {
                 self.bridge.report_missing_with_cause(name, IncidentCause::RejectedByPeer, &reason);
@@ -152,24 +157,26 @@ impl Diagnosis {
                     "exported event has no publisher so far; check its name and version"
                 );
             }
-            self.bridge.inner.mesh().note_incident(IncidentKind::UnpublishedExport, name, "");
+            self.bridge.inner.incidents().note(IncidentKind::UnpublishedExport, name, "");
         }
     }
 
     /// Reports the imports that have no source, and why.
     pub(crate) fn check_imports(
         &mut self,
-        services: (&AllowList, &[Source<'_>]),
-        events: (&AllowList, &[Source<'_>]),
+        services: &AllowList,
+        imported: &[Source<'_>],
+        events: &AllowList,
+        feeds: &[Source<'_>],
     ) {
         // Callers get the reasons even during the grace period.
-        let mut missing = self.missing_imports(services, offers::service_name);
+        let mut missing = self.missing_imports(services, imported, offers::service_name);
         self.announce(&missing);
         if self.started_at.elapsed() < STARTUP_GRACE_PERIOD {
             return;
         }
 
-        missing.extend(self.missing_imports(events, event_name));
+        missing.extend(self.missing_imports(events, feeds, event_name));
         for (import, (cause, reason)) in &missing {
             if self.missing.get(import).is_none_or(|(_, logged)| logged != reason) {
                 tracing::warn!(target: "nebula_federation::directory", import, reason, "import is missing");
@@ -182,14 +189,15 @@ impl Diagnosis {
     /// The imports in the allowlist that match none of the `sources`.
     fn missing_imports(
         &self,
-        (allowlist, sources): (&AllowList, &[Source<'_>]),
+        allowlist: &AllowList,
+        sources: &[Source<'_>],
         map_name: NameMapper,
     ) -> MissingImports {
         let found = sources
             .iter()
             .filter_map(|source| allowlist.matching_import(source.name, source.cluster));
         let found = BTreeSet::from_iter(found);
-        let view = self.bridge.outer.mesh().view();
+        let view = self.bridge.outer.membership().view();
         let missing = allowlist.distinct_imports().filter(|import| !found.contains(import));
         missing
             .map(|import| (import.to_owned(), self.missing_reason(import, &view, map_name)))
@@ -203,7 +211,7 @@ impl Diagnosis {
         view: &View,
         map_name: NameMapper,
     ) -> (IncidentCause, String) {
-        let outer = self.bridge.outer.mesh();
+        let outer = self.bridge.outer.membership();
         let attempt = outer.joining().borrow().tried.first().cloned();
         let is_alone = view.nodes().len() < 2;
         if is_alone && let Some(attempt) = attempt {
@@ -219,12 +227,14 @@ impl Diagnosis {
         let mut clusters = BTreeSet::new();
         let mut exports = BTreeSet::new();
         let bridges = self.bridge.remote_bridges(view);
-        for (record, cluster) in bridges.filter(|(record, _)| !outer.peer(&record.node).suspect) {
+        for (record, cluster) in bridges.filter(|(record, _)| !outer.is_suspect(&record.node)) {
             clusters.insert(cluster);
             if source_cluster == "*" || source_cluster == cluster {
-                let offered =
-                    record.services.iter().filter(|it| is_offered_to(it, &self.bridge.cluster));
-                exports.extend(offered.filter_map(|it| map_name(&it.name, cluster)));
+                let offered = record
+                    .services
+                    .iter()
+                    .filter(|service| is_offered_to(service, &self.bridge.cluster));
+                exports.extend(offered.filter_map(|service| map_name(&service.name, cluster)));
             }
         }
 
@@ -262,14 +272,15 @@ impl Diagnosis {
         }
 
         // Replace the marker in a single update of the record.
-        let mesh = self.bridge.inner.mesh();
+        let inner = Endpoint::new(&self.bridge.inner);
         let base_marker = || bridge_marker(&self.bridge.cluster);
-        let _batch_guard = mesh.hold_services();
-        mesh.remove_service(BRIDGE_METHOD.0);
-        let marker =
-            reasons.iter().fold(base_marker(), |it, (import, reason)| it.metadata(import, reason));
+        let _batch_guard = inner.hold_services();
+        inner.remove_service(BRIDGE_METHOD.0);
+        let marker = reasons
+            .iter()
+            .fold(base_marker(), |marker, (import, reason)| marker.metadata(import, reason));
         // The reasons are left out if the record is full.
-        if let Err(error) = mesh.serve(marker).or_else(|_| mesh.serve(base_marker())) {
+        if let Err(error) = inner.serve(marker).or_else(|_| inner.serve(base_marker())) {
             self.bridge.report_missing(BRIDGE_METHOD.0, &error.to_string());
         }
         self.announced_reasons = reasons;

@@ -13,10 +13,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use macula::Mesh;
-use macula::directory::MAX_METHODS;
+use nebula::Node;
+use nebula::extend::NodeExt as _;
+use nebula::extend::bridging::Endpoint;
 use nebula::extend::bridging::UNRESPONSIVE_MARKER;
-use nebula_util::discard::Discard as _;
+use nebula::extend::directory::MAX_METHODS;
+use nebula::extend::util::Discard as _;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 
@@ -25,17 +27,12 @@ use crate::error::BridgeError;
 use crate::events::{EventExports, EventImports, event_name};
 use crate::forward;
 use crate::names::AllowList;
-use crate::offers::{self, KnownClusters, Offer, Source};
+use crate::offers::{self, KnownClusters, Naming, Offer, Source};
 use crate::state::{BridgeState, Direction, list_marker};
 
 const PING_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a stopping bridge lets other clusters read its buffered events.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// An import is offered under its cluster's name, and also under one name for all clusters. An
-/// export has only the former.
-const WITH_ANY_CLUSTER: bool = true;
-const PER_CLUSTER_ONLY: bool = false;
 
 /// What a bridge offers in one realm.
 #[derive(Default)]
@@ -50,16 +47,18 @@ struct OfferTable {
 impl OfferTable {
     /// Announces which of these offers are withdrawn although they still have providers, so that
     /// calls wait for them as they would for an unresponsive provider in their own cluster.
-    fn set_unresponsive(&mut self, mesh: &Mesh, mut offers: BTreeSet<String>) {
+    fn set_unresponsive(&mut self, node: &Node, mut offers: BTreeSet<String>) {
         offers.retain(|name| !self.desired.contains_key(name));
         if offers == self.unresponsive {
             return;
         }
 
-        let _batch_guard = mesh.hold_services();
-        mesh.remove_service(UNRESPONSIVE_MARKER);
+        let endpoint = Endpoint::new(node);
+        let _batch_guard = endpoint.hold_services();
+        endpoint.remove_service(UNRESPONSIVE_MARKER);
         if !offers.is_empty() {
-            mesh.serve(list_marker(UNRESPONSIVE_MARKER, offers.iter().take(MAX_METHODS)))
+            endpoint
+                .serve(list_marker(UNRESPONSIVE_MARKER, offers.iter().take(MAX_METHODS)))
                 .discard("calls then fail sooner, with the reason");
         }
         self.unresponsive = offers;
@@ -77,22 +76,22 @@ impl OfferTable {
             return;
         }
 
-        let mesh = bridge.caller_side(direction).mesh();
-        let _batch_guard = mesh.hold_services();
+        let endpoint = Endpoint::new(bridge.caller_side(direction));
+        let _batch_guard = endpoint.hold_services();
         let previous = std::mem::replace(&mut self.desired, desired);
         let errors = std::mem::take(&mut self.errors);
         let is_unchanged = |name: &String| {
             previous.get(name) == self.desired.get(name) && !errors.contains_key(name)
         };
         for name in previous.keys().filter(|name| !is_unchanged(name)) {
-            mesh.remove_service(name);
+            endpoint.remove_service(name);
         }
 
         let mut new = Vec::from_iter(self.desired.iter().filter(|(name, _)| !is_unchanged(name)));
         // If the node record cannot hold all offers, prefer names without an `@cluster` qualifier.
         new.sort_by_key(|(name, _)| name.contains('@'));
         for (name, offer) in new {
-            if let Err(error) = mesh.serve(forward::service(bridge, direction, name, offer)) {
+            if let Err(error) = endpoint.serve(forward::service(bridge, direction, name, offer)) {
                 if !errors.contains_key(name) {
                     tracing::warn!(
                         target: "nebula_federation::directory",
@@ -157,16 +156,15 @@ impl DirectoryWatcher {
     pub(crate) async fn run(mut self) {
         let bridge = Arc::clone(&self.bridge);
         let _stopping = bridge.stopping.clone().drop_guard();
-        let inner = bridge.inner.mesh();
-        let outer = bridge.outer.mesh();
-        let mut inner_views = inner.watch_view();
-        let mut outer_views = outer.watch_view();
+        let (inner, outer) = (&bridge.inner, &bridge.outer);
+        let mut inner_views = inner.membership().watch_view();
+        let mut outer_views = outer.membership().watch_view();
         let mut ticks = interval(PING_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
 
         // If the application shuts down just one of the two nodes, the bridge can no longer forward
         // calls.
-        while !inner.is_draining() && !outer.is_draining() {
+        while !inner.membership().is_leaving() && !outer.membership().is_leaving() {
             tokio::select! {
                 biased;
                 () = bridge.shutdown_requested.cancelled() => break,
@@ -192,11 +190,10 @@ impl DirectoryWatcher {
     fn update(&mut self, trigger: Trigger) {
         let is_tick = trigger == Trigger::Tick;
         let bridge = Arc::clone(&self.bridge);
-        let inner = bridge.inner.mesh();
-        let outer = bridge.outer.mesh();
+        let (inner, outer) = (&bridge.inner, &bridge.outer);
         let local_cluster = &*bridge.cluster;
-        let inner_view = inner.view();
-        let outer_view = outer.view();
+        let inner_view = inner.membership().view();
+        let outer_view = outer.membership().view();
 
         // Find the sources of exported services, imported services and imported events (feeds).
         let bridges = Vec::from_iter(bridge.remote_bridges(&outer_view));
@@ -215,12 +212,13 @@ impl DirectoryWatcher {
 
         // Listed before the unresponsive sources are dropped, so that their offers can be announced
         // as unresponsive.
-        let mut all_exports = offers::names(&exported, PER_CLUSTER_ONLY);
-        let mut all_imports = offers::names(&imported, WITH_ANY_CLUSTER);
+        let mut all_exports = offers::names(&exported, Naming::PerCluster);
+        let mut all_imports = offers::names(&imported, Naming::WithAnyCluster);
         all_imports.extend(offers::unresponsive(&bridges, &self.services));
-        for (mesh, sources) in [(inner, &mut exported), (outer, &mut imported), (outer, &mut feeds)]
+        for (node, sources) in [(inner, &mut exported), (outer, &mut imported), (outer, &mut feeds)]
         {
-            sources.retain(|source| !mesh.peer(&source.node).suspect);
+            let members = node.membership();
+            sources.retain(|source| !members.is_suspect(&source.node));
         }
 
         // A drained inner node withdraws all offers. A drain of the outer node is ignored, because
@@ -232,7 +230,7 @@ impl DirectoryWatcher {
         } else {
             (
                 offers::exports(&exported, &self.services),
-                offers::offers(&imported, WITH_ANY_CLUSTER),
+                offers::offers(&imported, Naming::WithAnyCluster),
             )
         };
 
@@ -252,19 +250,19 @@ impl DirectoryWatcher {
                 self.event_exports.unpublished(),
             );
             self.diagnosis.check_outer_certificate(&self.services, &self.events);
-            self.diagnosis.check_imports((&self.services, &imported), (&self.events, &feeds));
-            self.imports
-                .errors
-                .iter()
-                .for_each(|(name, reason)| bridge.report_missing(name, reason));
+            self.diagnosis.check_imports(&self.services, &imported, &self.events, &feeds);
+            for (name, reason) in &self.imports.errors {
+                bridge.report_missing(name, reason);
+            }
         }
     }
 
-    /// Probes providers. The mesh marks a node that does not respond as suspect.
-    fn ping(&mut self, mesh: &Mesh, sources: &[Source<'_>]) {
-        for node in offers::nodes_to_ping(sources, |node| mesh.peer(node).suspect) {
-            let mesh = mesh.clone();
-            self.pings.spawn(async move { mesh.probe(node).await }.boxed());
+    /// Probes providers. One that does not respond becomes suspect.
+    fn ping(&mut self, node: &Node, sources: &[Source<'_>]) {
+        let members = node.membership();
+        for provider in offers::nodes_to_ping(sources, |provider| members.is_suspect(provider)) {
+            let endpoint = Endpoint::new(node);
+            self.pings.spawn(async move { endpoint.probe(provider).await }.boxed());
         }
     }
 }

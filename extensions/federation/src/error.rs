@@ -3,7 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use macula::text::Safe;
+use nebula::extend::util::text::Safe;
 
 /// Why a bridge failed to start or to shut down gracefully.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]

@@ -12,13 +12,15 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use macula::rpc::admission::Gate;
-use macula::rpc::{Handled, Handler, HandlerError, HandlerFuture, Incoming, Method, Service};
 use nebula::Status;
+use nebula::extend::bridging::Gate;
 use nebula::extend::bridging::TURNS_HEADER;
 use nebula::extend::bridging::{
     CLUSTERS_METADATA, Hop, KNOWN_CLUSTERS_METADATA, Target, VERSION_HEADER, VERSIONS_METADATA,
     VIA_HEADER, method_id, ordered_key,
+};
+use nebula::extend::bridging::{
+    Handled, Handler, HandlerError, HandlerFuture, Incoming, Method, Service,
 };
 use nebula::nodes::VersionRequirement;
 use tokio::time::Instant;
@@ -204,7 +206,7 @@ struct RouteHandler(Arc<Route>);
 
 impl Handler for RouteHandler {
     fn handle(&self, call: Incoming) -> HandlerFuture {
-        // The mesh calls `start` instead, which receives the type key.
+        // The node calls `start` instead, which receives the type key.
         match self.start(call, [0; 8]) {
             Handled::Done(result) => Box::pin(std::future::ready(result)),
             Handled::Running(running) => running,

@@ -112,7 +112,7 @@
 // - `directory.rs` watches the directories of both realms, and serves the proxy services that
 //   `offers.rs` derives from them. `diagnosis.rs` explains what is missing.
 // - `forward.rs` forwards calls as opaque bytes, to the nodes that `route.rs` lists. A caller finds
-//   bridges in nebula's `client/candidates/`, and fails over to them in `client/driver/`.
+//   bridges in nebula's `bridges/candidates.rs`.
 // - In `events/`, `export.rs` fills a log, `source.rs` reads it, and `reader.rs` republishes the
 //   events, after `takeover.rs` has resumed from a checkpoint.
 

@@ -6,10 +6,10 @@
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
-use macula::directory::NodeRecord;
-use macula::text::is_hidden;
 use nebula::diagnostics::is_internal_service;
 use nebula::extend::bridging::{BRIDGE_METHOD, CLUSTERS_METADATA, in_cluster};
+use nebula::extend::directory::NodeRecord;
+use nebula::extend::util::text::is_hidden;
 
 use crate::audience::Audience;
 use crate::error::BridgeError;
@@ -73,9 +73,13 @@ impl AllowList {
         if let Some(name) = self.exports.keys().find(|name| !is_bridgeable(name)) {
             return Err(BridgeError::Export(name.clone()));
         }
-        if let Some(pattern) = self.exports.values().find_map(Audience::invalid_pattern) {
+
+        let is_pattern = |text: &str| text == "*" || is_cluster_name(text.trim_suffix('*'));
+        let mut patterns = self.exports.values().flat_map(Audience::patterns);
+        if let Some(pattern) = patterns.find(|pattern| !is_pattern(pattern)) {
             return Err(BridgeError::Cluster(pattern.clone()));
         }
+
         let is_valid = |(name, cluster): (&str, &str)| {
             is_bridgeable(name)
                 && (cluster == ANY_CLUSTER || is_cluster_name(cluster))

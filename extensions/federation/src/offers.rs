@@ -14,11 +14,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use macula::directory::{
-    MAX_METADATA_VALUE_BYTES, MAX_VERSION_BYTES, NodeRecord, NodeStatus, ServiceRecord, View,
-};
 use nebula::extend::bridging::{
     UNRESPONSIVE_MARKER, any_cluster, in_cluster, method_id, versions_of,
+};
+use nebula::extend::directory::{
+    MAX_METADATA_VALUE_BYTES, MAX_VERSION_BYTES, NodeRecord, NodeStatus, ServiceRecord, View,
 };
 use nebula::nodes::NodeId;
 
@@ -53,7 +53,8 @@ pub(crate) fn exported<'v>(
 ) -> Vec<Source<'v>> {
     let mut sources = Vec::new();
     for record in serving_records(inner).filter(|record| record.node != local_node) {
-        for service in record.services.iter().filter(|it| allowlist.exports.contains_key(&it.name))
+        for service in
+            record.services.iter().filter(|service| allowlist.exports.contains_key(&service.name))
         {
             sources.push(Source { node: record.node, cluster, name: &service.name, service });
         }
@@ -71,7 +72,9 @@ pub(crate) fn imported<'v>(
 ) -> Vec<Source<'v>> {
     let mut sources = Vec::new();
     for &(record, cluster) in bridges {
-        for service in record.services.iter().filter(|it| is_offered_to(it, local_cluster)) {
+        for service in
+            record.services.iter().filter(|service| is_offered_to(service, local_cluster))
+        {
             let name = map_name(&service.name, cluster);
             let name = name.filter(|name| allowlist.matching_import(name, cluster).is_some());
             sources.extend(name.map(|name| Source { node: record.node, cluster, name, service }));
@@ -127,8 +130,9 @@ impl Offer {
 
     /// The comma-separated versions, if the instances differ.
     pub(crate) fn mixed_versions(&self) -> Option<String> {
-        (self.versions.len() > 1)
-            .then(|| metadata_list(self.versions.iter().rev().filter(|it| !it.is_empty())))
+        (self.versions.len() > 1).then(|| {
+            metadata_list(self.versions.iter().rev().filter(|version| !version.is_empty()))
+        })
     }
 }
 
@@ -187,23 +191,34 @@ impl KnownClusters {
     }
 }
 
-/// The offers for `sources`, by name: one per service and cluster. With `with_any_cluster`, also
-/// one per service across all clusters.
-pub(crate) fn offers(sources: &[Source<'_>], with_any_cluster: bool) -> BTreeMap<String, Offer> {
+/// The names under which a service is offered.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum Naming {
+    /// An export has one name, with its cluster.
+    PerCluster,
+    /// An import also has one name across all clusters.
+    WithAnyCluster,
+}
+
+impl Naming {
+    fn names(self, source: &Source<'_>) -> impl Iterator<Item = String> + use<> {
+        let any = (self == Self::WithAnyCluster).then(|| any_cluster(source.name));
+        std::iter::once(in_cluster(source.name, source.cluster)).chain(any)
+    }
+}
+
+/// The offers for `sources`, by name.
+pub(crate) fn offers(sources: &[Source<'_>], naming: Naming) -> BTreeMap<String, Offer> {
     let mut offers = BTreeMap::<_, Offer>::new();
     for source in sources {
-        offers.entry(in_cluster(source.name, source.cluster)).or_default().add(source);
-        if with_any_cluster {
-            offers.entry(any_cluster(source.name)).or_default().add(source);
-        }
+        naming.names(source).for_each(|name| offers.entry(name).or_default().add(source));
     }
     offers
 }
 
 /// The names of the [`offers`] for `sources`.
-pub(crate) fn names(sources: &[Source<'_>], with_any_cluster: bool) -> BTreeSet<String> {
-    let any = sources.iter().filter(|_| with_any_cluster).map(|it| any_cluster(it.name));
-    sources.iter().map(|it| in_cluster(it.name, it.cluster)).chain(any).collect()
+pub(crate) fn names(sources: &[Source<'_>], naming: Naming) -> BTreeSet<String> {
+    sources.iter().flat_map(|source| naming.names(source)).collect()
 }
 
 /// The names of the imports that other clusters have withdrawn while their providers are
@@ -214,22 +229,23 @@ pub(crate) fn unresponsive(
 ) -> BTreeSet<String> {
     let mut sources = Vec::new();
     for &(record, cluster) in bridges {
-        let Some(service) = record.services.iter().find(|it| it.name == UNRESPONSIVE_MARKER) else {
+        let Some(service) =
+            record.services.iter().find(|service| service.name == UNRESPONSIVE_MARKER)
+        else {
             continue;
         };
-        let listed = service.methods.iter().filter_map(|it| service_name(&it.name, cluster));
+        let listed =
+            service.methods.iter().filter_map(|method| service_name(&method.name, cluster));
         let imported = listed.filter(|name| allowlist.matching_import(name, cluster).is_some());
         sources.extend(imported.map(|name| Source { node: record.node, cluster, name, service }));
     }
 
-    let with_any_cluster = true;
-    names(&sources, with_any_cluster)
+    names(&sources, Naming::WithAnyCluster)
 }
 
 /// The offers for the exported `sources`, by name.
 pub(crate) fn exports(sources: &[Source<'_>], allowlist: &AllowList) -> BTreeMap<String, Offer> {
-    let with_any_cluster = false;
-    let mut offers = offers(sources, with_any_cluster);
+    let mut offers = offers(sources, Naming::PerCluster);
     for offer in offers.values_mut() {
         let audience = offer.targets.values().find_map(|name| allowlist.exports.get(name));
         offer.audience = audience.cloned().unwrap_or_default();
@@ -250,7 +266,7 @@ pub(crate) fn remove_colliding_ids(offers: &mut BTreeMap<String, Offer>, view: &
                 providers.filter_map(|provider| view.node(&provider.node)?.record.as_ref());
             let services = records.flat_map(|record| &record.services);
             let mut others = services.filter(|service| service.name != *name);
-            !others.any(|service| service.methods.iter().any(|it| it.id == id))
+            !others.any(|service| service.methods.iter().any(|method| method.id == id))
         });
     }
 }
@@ -296,7 +312,10 @@ mod tests {
     #[test]
     fn offer_has_all_signatures_and_versions_when_instances_differ() {
         let (old, new) = (stock("1.0.0", 1), stock("2.0.0", 2));
-        let all = offers(&[source("eu", &old), source("us", &new), source("eu", &old)], true);
+        let all = offers(
+            &[source("eu", &old), source("us", &new), source("eu", &old)],
+            Naming::WithAnyCluster,
+        );
         assert_eq!(
             (all["Stock@eu"].common_version(), all["Stock@us"].common_version()),
             ("1.0.0", "2.0.0")
@@ -311,7 +330,10 @@ mod tests {
     fn cluster_names_are_truncated_to_fit_into_a_record() {
         let (service, names) =
             (stock("", 1), Vec::from_iter((0..300).map(|n| format!("shop-{n}"))));
-        let all = offers(&Vec::from_iter(names.iter().map(|name| source(name, &service))), true);
+        let all = offers(
+            &Vec::from_iter(names.iter().map(|name| source(name, &service))),
+            Naming::WithAnyCluster,
+        );
         let text = all[&any_cluster("Stock")].clusters();
         assert!(text.len() <= MAX_METADATA_VALUE_BYTES && text.ends_with(",…"), "{text}");
     }

@@ -6,9 +6,11 @@
 
 use std::collections::BTreeSet;
 
-use macula::Mesh;
-use macula::directory::{MAX_METADATA_VALUE_BYTES, NodeRecord};
+use nebula::Node;
+use nebula::extend::NodeExt as _;
 use nebula::extend::bridging::BRIDGE_METHOD;
+use nebula::extend::bridging::Endpoint;
+use nebula::extend::directory::{MAX_METADATA_VALUE_BYTES, NodeRecord};
 
 use crate::names::{AllowList, outer_cluster_of};
 use crate::wire_keys::IMPORTS_METADATA;
@@ -17,7 +19,8 @@ use crate::wire_keys::IMPORTS_METADATA;
 /// they exceed a metadata value, clusters or names are replaced with `*`, which only makes more
 /// exporters connect.
 pub(crate) fn announced_imports(lists: [&AllowList; 2]) -> String {
-    let imports = lists.iter().flat_map(|list| &list.imports).filter_map(|it| it.split_once('@'));
+    let imports =
+        lists.iter().flat_map(|list| &list.imports).filter_map(|import| import.split_once('@'));
 
     let join = |(keeps_name, keeps_cluster): (bool, bool)| {
         let entries = imports.clone().map(|(name, cluster)| {
@@ -55,13 +58,14 @@ impl Exports {
 
     /// Keeps `outer` connected to the importers until it shuts down. Resolves immediately without
     /// exports.
-    pub(crate) async fn connect_to_importers(self, outer: Mesh) {
-        let mut views = outer.watch_view();
-        while !self.names.is_empty() && !outer.is_draining() {
-            let view = outer.view();
+    pub(crate) async fn connect_to_importers(self, outer: Node) {
+        let (members, trust) = (outer.membership(), outer.trust());
+        let mut views = members.watch_view();
+        while !self.names.is_empty() && !members.is_leaving() {
+            let view = members.view();
             let records = view.nodes().iter().filter_map(|node| node.record.as_deref());
             let bridges = records.filter(|record| {
-                outer_cluster_of(record, outer.requires_certificates())
+                outer_cluster_of(record, trust.requires_certificates())
                     .is_some_and(|cluster| cluster != self.cluster)
             });
 
@@ -75,7 +79,7 @@ impl Exports {
                 }
             }
 
-            outer.keep_connected(importers, unannounced_bridges);
+            Endpoint::new(&outer).keep_connected(importers, unannounced_bridges);
             if views.changed().await.is_err() {
                 return;
             }

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use macula::sync::Mutex;
 use nebula::extend::bridging::method_id;
+use nebula::extend::util::Mutex;
 use tokio::time::{Instant, sleep};
 
 pub(crate) use self::actors::ActorCall;

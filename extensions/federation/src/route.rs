@@ -3,9 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use macula::Mesh;
-use macula::directory::{Provider, View};
+use nebula::extend::NodeExt as _;
+use nebula::extend::NodeExt as _;
 use nebula::extend::bridging::{DrainGuard, Forwarder, Target, forwarder, method_id, versions_of};
+use nebula::extend::directory::{Provider, View};
 use nebula::nodes::{NodeId, VersionRequirement};
 
 use crate::audience::Audience;
@@ -31,7 +32,7 @@ pub(crate) struct Route {
 impl Route {
     pub(crate) fn new(bridge: &Arc<BridgeState>, direction: Direction, offer: &Offer) -> Self {
         let method_ids =
-            |method: &&str| offer.targets.values().map(|it| method_id(it, method)).collect();
+            |method: &&str| offer.targets.values().map(|name| method_id(name, method)).collect();
         let methods = Vec::from_iter(offer.methods.keys().map(String::as_str));
         let service = offer.targets.values().next().map_or("", String::as_str);
         let is_last_hop = direction == Direction::Export;
@@ -45,11 +46,6 @@ impl Route {
             method_ids: methods.iter().map(method_ids).collect(),
             _drain: DrainGuard::new(&bridge.inner),
         }
-    }
-
-    /// The mesh of the realm that calls are forwarded to.
-    fn mesh(&self) -> &Mesh {
-        self.bridge.provider_side(self.direction).mesh()
     }
 
     /// The clusters, each with the wire id that the method with this index has there.
@@ -66,12 +62,14 @@ impl Route {
         method: u64,
     ) -> impl Iterator<Item = &'a Provider> {
         let trusts_all =
-            self.direction == Direction::Export || !self.mesh().requires_certificates();
+            self.direction == Direction::Export || !self.trust().requires_certificates();
         let cluster_of = |node| self.bridge.cluster_of(view.node(node)?.record.as_deref()?);
-        let is_service = |name: &str| self.services.iter().any(|it| it == name);
-        let all =
-            view.providers(method).iter().filter(move |it| view.permits(&it.node, is_service));
-        all.filter(move |it| trusts_all || cluster_of(&it.node) == Some(cluster))
+        let is_service = |name: &str| self.services.iter().any(|own| own == name);
+        let all = view
+            .providers(method)
+            .iter()
+            .filter(move |provider| view.permits(&provider.node, is_service));
+        all.filter(move |provider| trusts_all || cluster_of(&provider.node) == Some(cluster))
     }
 
     /// The eligible nodes of the clusters that the call has not passed. Nearer clusters are preferred.
@@ -82,38 +80,47 @@ impl Route {
         via: CallPath<'_>,
         version: Option<&VersionRequirement>,
     ) -> Vec<Target> {
-        let mesh = self.mesh();
-        let view = &*mesh.view();
+        let local = self.bridge.provider_side(self.direction);
+        let members = local.membership();
+        let view = &*members.view();
+
         // If the type key matches no provider's signature, it identifies the caller's own types.
         // Only a node that has those types can validate it, so every provider is a candidate.
-        let is_signature = (self.method_ids(method_index))
-            .any(|(cluster, id)| self.providers(view, cluster, id).any(|it| it.key == key));
+        let is_signature = (self.method_ids(method_index)).any(|(cluster, id)| {
+            self.providers(view, cluster, id).any(|provider| provider.key == key)
+        });
+
         let mut targets = Vec::new();
         let mut cluster_rtts = Vec::new();
         for (cluster, method) in
             self.method_ids(method_index).filter(|(cluster, _)| !via.contains(cluster))
         {
             let nodes = (self.providers(view, cluster, method))
-                .filter(|it| it.node != mesh.id() && (!is_signature || it.key == key))
-                .map(|it| it.node)
-                .filter(|it| {
-                    version.is_none_or(|requirement| has_version(view, it, method, requirement))
+                .filter(|provider| {
+                    provider.node != local.id() && (!is_signature || provider.key == key)
+                })
+                .map(|provider| provider.node)
+                .filter(|node| {
+                    version.is_none_or(|requirement| has_version(view, node, method, requirement))
                 });
+
             let start = targets.len();
             targets.extend(nodes.map(|node| Target { node, method, preference: 0, is_signature }));
             if self.clusters.len() > 1 {
                 let round_trips =
-                    targets[start..].iter().filter_map(|it| mesh.peer(&it.node).round_trip);
+                    targets[start..].iter().filter_map(|target| members.round_trip(&target.node));
                 cluster_rtts
                     .push((round_trips.min().unwrap_or(Duration::MAX), start..targets.len()));
             }
         }
+
         cluster_rtts.sort_by_key(|(rtt, _)| *rtt);
         for (rtt, nodes) in &cluster_rtts {
             let rank = cluster_rtts.partition_point(|(other, _)| other < rtt);
             let preference = u8::try_from(rank).unwrap_or(u8::MAX);
             targets[nodes.clone()].iter_mut().for_each(|target| target.preference = preference);
         }
+
         // A node is listed once for each of its signatures.
         targets.dedup_by_key(|target| target.node);
         targets
@@ -124,6 +131,6 @@ impl Route {
 fn has_version(view: &View, node: &NodeId, method: u64, requirement: &VersionRequirement) -> bool {
     let record = view.node(node).and_then(|node| node.record.as_deref());
     let mut services = record.into_iter().flat_map(|record| &record.services);
-    let service = services.find(|service| service.methods.iter().any(|it| it.id == method));
+    let service = services.find(|service| service.methods.iter().any(|own| own.id == method));
     service.is_some_and(|service| versions_of(service).any(|version| requirement.takes(version)))
 }

@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
-use macula::directory::{NodeRecord, View};
-use macula::rpc::admission::Gate;
-use macula::rpc::{Handler, HandlerError, HandlerFuture, Incoming, Method, Service};
-use macula::{IncidentCause, IncidentKind};
 use nebula::Node;
+use nebula::diagnostics::{IncidentCause, IncidentKind};
+use nebula::extend::NodeExt as _;
+use nebula::extend::bridging::Gate;
 use nebula::extend::bridging::{BRIDGE_METHOD, CLUSTERS_METADATA, method_id};
+use nebula::extend::bridging::{Handler, HandlerError, HandlerFuture, Incoming, Method, Service};
+use nebula::extend::directory::{NodeRecord, View};
 use nebula::nodes::NodeId;
 use tokio_util::sync::CancellationToken;
 
@@ -60,7 +61,7 @@ impl BridgeState {
 
     /// The other bridges of this cluster that serve a method.
     pub(crate) fn siblings(&self, service: &str, method: &str) -> Vec<NodeId> {
-        let view = self.inner.mesh().view();
+        let view = self.inner.membership().view();
         let providers = view.providers(method_id(service, method)).iter();
         providers.map(|provider| provider.node).filter(|node| *node != self.inner.id()).collect()
     }
@@ -70,7 +71,8 @@ impl BridgeState {
         &self,
         outer: &'v View,
     ) -> impl Iterator<Item = (&'v NodeRecord, &'v str)> {
-        let bridges = serving_records(outer).filter_map(|it| Some((it, self.cluster_of(it)?)));
+        let bridges =
+            serving_records(outer).filter_map(|record| Some((record, self.cluster_of(record)?)));
         bridges.filter(|(_, cluster)| *cluster != self.cluster)
     }
 
@@ -80,14 +82,14 @@ impl BridgeState {
         node: NodeId,
         read: impl FnOnce(&str) -> T,
     ) -> Option<T> {
-        let mesh = self.outer.mesh();
-        mesh.with_view(|view| self.cluster_of(view.node(&node)?.record.as_ref()?).map(read))
+        let view = self.outer.membership().view();
+        self.cluster_of(view.node(&node)?.record.as_ref()?).map(read)
     }
 
     /// The cluster of a bridge in the outer realm. If that realm requires certificates, the bridge
     /// must have proved the name.
     pub(crate) fn cluster_of<'r>(&self, record: &'r NodeRecord) -> Option<&'r str> {
-        outer_cluster_of(record, self.outer.mesh().requires_certificates())
+        outer_cluster_of(record, self.outer.trust().requires_certificates())
     }
 
     /// Records an incident in this cluster that explains why an import or export is missing.
@@ -96,8 +98,7 @@ impl BridgeState {
     }
 
     pub(crate) fn report_missing_with_cause(&self, name: &str, cause: IncidentCause, reason: &str) {
-        let mesh = self.inner.mesh();
-        mesh.note_incident_with_cause(IncidentKind::MissingImport, cause, name, reason);
+        self.inner.incidents().note_with_cause(IncidentKind::MissingImport, cause, name, reason);
     }
 }
 
@@ -110,7 +111,8 @@ pub(crate) fn bridge_marker(cluster: &str) -> Service {
 
 /// A marker service with a method for each entry of a list.
 pub(crate) fn list_marker<'e>(name: &str, entries: impl Iterator<Item = &'e String>) -> Service {
-    let method = |it: &String| Method::new(it, method_id(name, it), [0; 8], Gate::new(1, 0));
+    let method =
+        |entry: &String| Method::new(entry, method_id(name, entry), [0; 8], Gate::new(1, 0));
     marker_service(name.to_owned(), entries.map(method))
 }
 

@@ -12,7 +12,8 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use macula::rpc::{
-    Answer, DeadlineExtension, Progress, REASON_HEADER, Request, Response, ResponseFuture, RpcError,
+    Answer, DeadlineBudget, DeadlineExtension, Progress, REASON_HEADER, Request, Response,
+    ResponseFuture, RpcError,
 };
 use macula::sync::Mutex;
 use nebula_util::discard::Discard as _;
@@ -28,8 +29,14 @@ use crate::call::routing::outcome::Outcome;
 use crate::contract::wire_keys::{CODEC_HEADER, RUN_TIME_HEADER};
 use crate::serve::admission::sequencer::Position;
 
-/// The reply with its outcome for the router, or the error with whether its node may have crashed.
-pub(super) type AttemptResult = Result<(Answer, Outcome), (RpcError, bool)>;
+/// The reply with its outcome for the router, or the failure.
+pub(super) type AttemptResult = Result<(Answer, Outcome), Failure>;
+
+pub(super) struct Failure {
+    pub(super) error: RpcError,
+    /// Whether the node may have crashed.
+    pub(super) is_crash: bool,
+}
 
 /// What a response says about the node, apart from its result.
 #[derive(Clone, Copy, Default)]
@@ -88,18 +95,7 @@ impl ForwardedCall<'_> {
             is_finished: false,
         };
 
-        let extension = || DeadlineExtension::passed_to(incoming.lease.clone());
-        let mut request = Request {
-            method: target.method,
-            key: self.key,
-            body: incoming.body.clone(),
-            headers: incoming.headers.clone(),
-            term: time_budget,
-            moved: (time_budget.extensions() > 0).then(extension),
-            sent: None,
-            leave_if_silent: false,
-            is_paced: false,
-        };
+        let mut request = self.request(target, time_budget);
         // Ask the node for a load report, unless the caller already uses that header. The report is
         // removed from the reply below.
         let requests_load = attempt.ticket.requests_load
@@ -117,7 +113,7 @@ impl ForwardedCall<'_> {
         let mut answer = result.map_err(|error| {
             let ResponseInfo { has_replied, is_crash_ruled_out } = *attempt.response.lock();
             *attempt.outcome.lock() = Outcome::from_error(&error, has_replied);
-            (error, !is_crash_ruled_out)
+            Failure { error, is_crash: !is_crash_ruled_out }
         })?;
 
         if requests_load {
@@ -141,6 +137,23 @@ impl ForwardedCall<'_> {
             *outcome = Outcome::from_reply(is_error);
         }
         Ok((answer, *outcome))
+    }
+
+    /// The incoming call as a request to `target`, whose deadline moves with the caller's.
+    fn request(&self, target: &Target, time_budget: DeadlineBudget) -> Request {
+        let incoming = &self.incoming;
+        let extension = || DeadlineExtension::passed_to(incoming.lease.clone());
+        Request {
+            method: target.method,
+            key: self.key,
+            body: incoming.body.clone(),
+            headers: incoming.headers.clone(),
+            term: time_budget,
+            moved: (time_budget.extensions() > 0).then(extension),
+            sent: None,
+            leave_if_silent: false,
+            is_paced: false,
+        }
     }
 }
 

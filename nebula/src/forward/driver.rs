@@ -26,7 +26,7 @@ use macula::sync::Mutex;
 use nebula_util::discard::Discard as _;
 use tokio::time::Instant;
 
-use super::attempt::AttemptResult;
+use super::attempt::{AttemptResult, Failure};
 use super::{ForwardedCall, Target};
 use crate::call::providers::peers::Racer;
 use crate::call::routing::failover::{RetryDecision, RetryInfo};
@@ -231,17 +231,18 @@ impl<'a> Driver<'a> {
     }
 
     /// Records a failed attempt. Returns false if no further target should be tried.
-    fn on_failure(&mut self, attempt: &Attempt<'_>, (error, is_crash): (RpcError, bool)) -> bool {
+    fn on_failure(&mut self, attempt: &Attempt<'_>, failure: Failure) -> bool {
         let call = self.call;
         let in_flight = self.in_flight();
         let waits_until_accepted = false;
-        let mut failed = RetryInfo::from_error(&error, error.executed(), waits_until_accepted);
-        failed.lost &= is_crash;
+        let mut failed =
+            RetryInfo::from_error(&failure.error, failure.error.executed(), waits_until_accepted);
+        failed.lost &= failure.is_crash;
         // Without an attempt to wait for, the caller's own retries take over.
         failed.may_retry_node &= in_flight != InFlight::None;
 
         self.failures += 1;
-        let may_fail_over = self.record_error(attempt, error, is_crash);
+        let may_fail_over = self.record_error(attempt, failure);
         if !may_fail_over || self.final_error.is_some() {
             return false;
         }
@@ -257,7 +258,8 @@ impl<'a> Driver<'a> {
 
     /// Stores an error for `into_reply`. Returns false if this forwarder must leave any retry to
     /// the caller.
-    fn record_error(&mut self, attempt: &Attempt<'_>, error: RpcError, is_crash: bool) -> bool {
+    fn record_error(&mut self, attempt: &Attempt<'_>, failure: Failure) -> bool {
+        let Failure { error, is_crash } = failure;
         let call = self.call;
         let has_items = call.has_items.load(Relaxed);
 

@@ -3,7 +3,6 @@
 use std::any::TypeId;
 use std::time::Duration;
 
-use macula::rpc::Headers;
 #[cfg(feature = "json")]
 use serde_json::Value;
 #[cfg(feature = "json")]
@@ -154,22 +153,6 @@ impl StoredCall {
     /// Dropping the future cancels the call. The method may have run, completely or in part.
     pub async fn make(&self, node: &Node, timeout: Duration) -> Result<(), CallError<String>> {
         self.call_via(node.calling_node(), timeout, &[]).await.0
-    }
-
-    /// Like [`make`](Self::make), but adds `headers` to the call, and also returns the [reply
-    /// headers](crate::Context::reply_header), even with an application error. A header that is
-    /// invalid or does not fit is omitted.
-    ///
-    /// # Cancel safety
-    ///
-    /// Dropping the future cancels the call. The method may have run, completely or in part.
-    pub async fn make_with_headers(
-        &self,
-        node: &Node,
-        timeout: Duration,
-        headers: &[(&str, &str)],
-    ) -> (Result<(), CallError<String>>, Headers) {
-        self.call_via(node.calling_node(), timeout, headers).await
     }
 }
 

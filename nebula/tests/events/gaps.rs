@@ -1,6 +1,6 @@
 //! Losses before a publisher's first batch, and after its last one.
 
-use nebula::extend::events::OpaqueEvents;
+use nebula::extend::events::{Delivery, OpaqueEvents};
 use nebula::testing::{Cluster, ms};
 use tokio::time::sleep;
 
@@ -176,11 +176,14 @@ async fn upstream_loss_is_reported_between_the_events_around_it() {
     let mut cluster = Cluster::new(1);
     let (origin, bridge) = (cluster.node("a").start().await, cluster.node("b").start().await);
     let copies = OpaqueEvents::new(&bridge, "Tick").unwrap();
-    let mut originals = copies.subscribe(8).await.unwrap();
-    let mut events = Vec::new();
+    let (sender, mut batches) = tokio::sync::mpsc::unbounded_channel();
+    let _observer = copies.observe(move |batch| drop(sender.send(batch.clone()))).await.unwrap();
     for number in 0..4 {
         origin.publish(Tick { number }).at_least(1).await.unwrap();
-        events.push((*next(&mut originals).await.unwrap()).clone());
+    }
+    let mut events = Vec::new();
+    while events.len() < 4 {
+        events.extend(batches.recv().await.unwrap().events);
     }
 
     // All but the first event wait for the same batch.
@@ -188,8 +191,8 @@ async fn upstream_loss_is_reported_between_the_events_around_it() {
     let mut ticks = subscriber.subscribe::<Tick>().await.unwrap();
     cluster.link(&bridge, &subscriber).delay(ms(50));
     for (event, lost) in events.into_iter().zip([0, 5, 7, 9]) {
-        copies.publish(event).await.unwrap();
-        copies.report_missed(lost);
+        copies.republish(&event, Delivery::New, ms(1000)).await.unwrap();
+        copies.skip_to(event.run, event.number + 1, lost);
     }
 
     for expected in [Ok(0), Ok(1), Err(5), Ok(2), Err(7), Ok(3), Err(9)] {

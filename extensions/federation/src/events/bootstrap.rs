@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use futures_util::future::join_all;
 use nebula::CallError;
+use nebula::extend::NodeExt as _;
 use nebula::nodes::NodeId;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
@@ -62,10 +63,10 @@ async fn copy_to_new_siblings(
 }
 
 fn responsive_siblings(bridge: &BridgeState) -> BTreeSet<Sibling> {
-    let mesh = bridge.inner.mesh();
+    let members = bridge.inner.membership();
     let nodes = bridge.siblings(IMPORTER, "adopt").into_iter();
-    let responsive = nodes.filter(|node| !mesh.peer(node).suspect);
-    responsive.filter_map(|node| Some((node, mesh.record(&node)?.incarnation))).collect()
+    let responsive = nodes.filter(|node| !members.is_suspect(node));
+    responsive.filter_map(|node| Some((node, members.record(&node)?.incarnation))).collect()
 }
 
 async fn copy_all(

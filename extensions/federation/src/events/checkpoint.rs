@@ -104,18 +104,25 @@ impl Checkpoint {
         released: &[u64],
         feeds: &[(NodeId, FeedState)],
     ) -> Predecessor {
-        feeds.iter().filter_map(|(_, it)| it.checkpoint.as_ref()).for_each(|it| self.merge(it));
+        for copy in feeds.iter().filter_map(|(_, feed)| feed.checkpoint.as_ref()) {
+            self.merge(copy);
+        }
+
         let has_groups = self.has_groups();
         if !has_groups {
             self.groups = GroupPositions::default();
         }
+
         let ReaderState { epoch, id, source } = self.reader;
         if source.is_none() || released.contains(&id) {
             return Predecessor::Stopped;
         }
+
         let since = if has_groups { &self.groups.published } else { &self.delivered }.clone();
         let feed = feeds.iter().find(|(node, _)| Some(*node) == source);
-        let sent = feed.and_then(|(_, feed)| feed.sent.as_ref()).filter(|it| it.0 == epoch);
+        let sent = feed
+            .and_then(|(_, feed)| feed.sent.as_ref())
+            .filter(|(sent_epoch, _)| *sent_epoch == epoch);
         match sent {
             Some((_, sent)) => self.published.merge(sent),
             None => {
@@ -130,7 +137,7 @@ impl Checkpoint {
     }
 
     /// The number of events that a reader at `cursor` loses by skipping to `next`.
-    pub(super) fn missed_events(&self, cursor: &EventCursor, (run, next): (u64, u64)) -> u64 {
+    pub(super) fn missed_events(&self, cursor: &EventCursor, run: u64, next: u64) -> u64 {
         // Sequence numbers start at 1.
         let expected = cursor.get(run).unwrap_or(if self.has_baseline { 1 } else { next });
         next.saturating_sub(expected)
@@ -138,8 +145,11 @@ impl Checkpoint {
 
     /// The number of events that a reader at `cursor` loses by continuing in this log.
     pub(super) fn missed_events_in(&self, cursor: &EventCursor, feed: &FeedState) -> u64 {
-        let gaps =
-            feed.first.positions().into_iter().map(|first| self.missed_events(cursor, first));
+        let gaps = feed
+            .first
+            .positions()
+            .into_iter()
+            .map(|(run, first)| self.missed_events(cursor, run, first));
         gaps.fold(0, u64::saturating_add)
     }
 }

@@ -14,9 +14,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use nebula::extend::NodeExt as _;
 use nebula::extend::events::GroupBacklog;
+use nebula::extend::util::Discard as _;
 use nebula::nodes::NodeId;
-use nebula_util::discard::Discard as _;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -103,7 +104,8 @@ impl Reader {
 
     /// The events of this import that are queued or in flight, by group.
     pub(super) fn group_backlogs(&self) -> BTreeMap<String, GroupBacklog> {
-        let published = self.import.state.lock().checkpoint.as_ref().map(|c| c.published.clone());
+        let published =
+            self.import.state.lock().checkpoint.as_ref().map(|last| last.published.clone());
         self.events.group_backlogs(&self.scoped_runs(&published.unwrap_or_default()))
     }
 
@@ -153,8 +155,9 @@ impl Reader {
         let feed = format!("{FEED_PREFIX}{}", self.import.event);
 
         Vec::from_iter(bridges.filter_map(|(node, is_exporter)| {
-            let mesh = if is_exporter { &self.bridge.outer } else { &self.bridge.inner }.mesh();
-            let record = mesh.record(&node).filter(|_| !mesh.peer(&node).suspect)?;
+            let members =
+                if is_exporter { &self.bridge.outer } else { &self.bridge.inner }.membership();
+            let record = members.record(&node).filter(|_| !members.is_suspect(&node))?;
             let name = if is_exporter { &feed } else { IMPORTER };
             let is_serving = record.services.iter().any(|own| own.name == name);
             is_serving.then_some(Replica { node, incarnation: record.incarnation, is_exporter })

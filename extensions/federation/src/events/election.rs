@@ -8,8 +8,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::SystemTime;
 
-use macula::directory::{MAX_METHODS, View};
+use nebula::extend::bridging::Endpoint;
 use nebula::extend::bridging::IMPORTS_PREFIX;
+use nebula::extend::directory::{MAX_METHODS, View};
 use nebula::nodes::NodeId;
 
 use crate::offers::serving_records;
@@ -48,17 +49,17 @@ impl Markers {
             return;
         }
 
-        let mesh = bridge.inner.mesh();
-        let _batch_guard = mesh.hold_services();
+        let endpoint = Endpoint::new(&bridge.inner);
+        let _batch_guard = endpoint.hold_services();
         let previous = std::mem::take(&mut self.0);
         for name in previous.keys() {
-            mesh.remove_service(name);
+            endpoint.remove_service(name);
         }
 
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         for (name, (entry, clusters)) in desired {
             let started = previous.get(&name).map_or(now.as_millis() as u64, |old| old.started);
-            match mesh.serve(list_marker(&name, clusters.iter()).started(started)) {
+            match endpoint.serve(list_marker(&name, clusters.iter()).started(started)) {
                 Ok(()) => drop(self.0.insert(name, Marker { clusters, started })),
                 Err(error) => bridge.report_missing(entry, &error.to_string()),
             }

@@ -22,13 +22,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use macula::sync::Mutex;
+use nebula::extend::NodeExt as _;
 use nebula::extend::events::OpaqueEvents;
 use nebula::extend::events::{EventCursor, ObserverGuard, OpaqueBatch};
+use nebula::extend::util::Discard as _;
+use nebula::extend::util::Mutex;
+use nebula::extend::util::event_store::ByteSize as _;
 use nebula::nodes::NodeId;
 use nebula::{Context, Service};
-use nebula_util::discard::Discard as _;
-use nebula_util::event_store::ByteSize as _;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -69,8 +70,8 @@ impl EventExports {
 
         if !exports.is_empty() {
             let feeds = exports.iter().map(|(name, feed, _)| (name.clone(), Arc::clone(feed)));
-            let inner = bridge.inner.mesh().clone();
-            let service = Service::new(ExporterService { inner, feeds: feeds.collect() });
+            let access = bridge.inner.access();
+            let service = Service::new(ExporterService { access, feeds: feeds.collect() });
             bridge.inner.serve(service).await.map_err(BridgeError::node)?;
         }
         Ok(Self(exports))
@@ -84,10 +85,11 @@ impl EventExports {
     ) -> Result<(String, Arc<Feed>, ObserverGuard), BridgeError> {
         let feed =
             Arc::new(Feed { log: Mutex::new(Log::new(super::random_id())), ..Feed::default() });
-        let mesh = bridge.inner.mesh().clone();
+        let members = bridge.inner.membership();
         // Events that a bridge published are imports, and are not exported again.
-        let is_local =
-            move |node: &NodeId| mesh.record(node).is_none_or(|known| cluster_of(&known).is_none());
+        let is_local = move |node: &NodeId| {
+            members.record(node).is_none_or(|known| cluster_of(&known).is_none())
+        };
         let observed = Arc::clone(&feed);
         let is_exported = is_local.clone();
         let append = move |batch: &OpaqueBatch| {

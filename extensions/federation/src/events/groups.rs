@@ -9,7 +9,7 @@
 
 use std::collections::BTreeMap;
 
-use macula::directory::MAX_NAME_BYTES;
+use nebula::extend::directory::MAX_NAME_BYTES;
 use nebula::extend::events::{EventCursor, EventSet, GroupBacklog, WorkerReplies};
 use serde::{Deserialize, Serialize};
 
@@ -68,7 +68,8 @@ impl GroupPositions {
     }
 
     fn is_within_limits(&self) -> bool {
-        let entries = |it: &GroupBacklog| 1 + it.events.ranges().len() + it.workers.len();
+        let entries =
+            |backlog: &GroupBacklog| 1 + backlog.events.ranges().len() + backlog.workers.len();
         self.backlogs.keys().all(|name| name.len() <= MAX_NAME_BYTES)
             && self.backlogs.values().map(entries).sum::<usize>() <= MAX_ENTRIES
     }
@@ -186,7 +187,8 @@ mod tests {
         recorded.set(ReaderState::default(), &EventCursor::default(), backlogs);
         let mut stored = GroupPositions::default();
         stored.merge(&recorded);
-        let counts = stored.backlogs.values().map(|it| it.events.count() + it.omitted);
+        let counts =
+            stored.backlogs.values().map(|backlog| backlog.events.count() + backlog.omitted);
         assert_eq!(Vec::from_iter(counts), [4000; 10]);
         assert_eq!(stored.backlogs["0"].workers, [UNKNOWN_WORKER].into());
     }

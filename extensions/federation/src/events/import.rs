@@ -11,12 +11,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use macula::sync::Mutex;
-use macula::trust::access::Permission;
 use nebula::Service;
+use nebula::extend::NodeExt as _;
 use nebula::extend::bridging::in_cluster;
 use nebula::extend::events::EventCursor;
+use nebula::extend::util::Mutex;
 use nebula::nodes::NodeId;
+use nebula::trust::access::Permission;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -230,7 +231,7 @@ impl EventImports {
         }
         self.markers.set(bridge, &reachable_clusters);
 
-        let view = bridge.inner.mesh().view();
+        let view = bridge.inner.membership().view();
         let winners = Winners::new(&view);
         for import in &entries {
             let mut state = import.state.lock();
@@ -263,7 +264,7 @@ impl EventImports {
     ) -> Vec<Arc<Import>> {
         let mut exporters_by_import = BTreeMap::<_, Vec<_>>::new();
         for source in sources {
-            let is_responsive = !bridge.outer.mesh().peer(&source.node).suspect;
+            let is_responsive = !bridge.outer.membership().is_suspect(&source.node);
             let exporter = Exporter { node: source.node, is_responsive };
             exporters_by_import.entry((source.name, source.cluster)).or_default().push(exporter);
         }
@@ -308,7 +309,7 @@ impl EventImports {
 /// missing if not. A bridge without the grant must leave the import to one that has it.
 fn check_publish_grant(bridge: &BridgeState, import: &Import) -> bool {
     let permission = Permission::Publish(&import.event);
-    let denial = bridge.inner.mesh().denial(bridge.inner.id(), permission);
+    let denial = bridge.inner.access().denial(bridge.inner.id(), permission);
     if let Some(denial) = &denial {
         bridge.report_missing(&in_cluster(&import.event, &import.cluster), &denial.to_string());
     }

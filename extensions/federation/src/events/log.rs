@@ -19,8 +19,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use nebula::extend::events::OpaqueEvent;
 use nebula::extend::events::{EventCursor, OpaqueBatch};
-use nebula_util::event_store::{ByteSize, CompactedLog, RingLog};
-use nebula_util::fnv::{FNV_OFFSET, fnv1a};
+use nebula::extend::util::event_store::{ByteSize, CompactedLog, RingLog};
+use nebula::extend::util::fnv::{FNV_OFFSET, fnv1a};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 

@@ -7,9 +7,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use macula::Mesh;
-use macula::trust::access::Permission;
+use nebula::extend::Access;
+use nebula::extend::NodeExt as _;
 use nebula::nodes::NodeId;
+use nebula::trust::access::Permission;
 use nebula::{CallError, Context, Node};
 use tokio::time::{Instant, sleep};
 
@@ -27,7 +28,7 @@ const OVERLAP_POLL_INTERVAL: Duration = Duration::from_millis(50);
 const CHECKPOINTS_PER_CALL: usize = 8;
 
 pub(super) struct ExporterService {
-    pub(super) inner: Mesh,
+    pub(super) access: Access,
     /// By event.
     pub(super) feeds: BTreeMap<String, Arc<Feed>>,
 }
@@ -37,7 +38,7 @@ impl ExporterService {
     /// is not enough to read the events that other bridges export.
     fn granted_feed(&self, cx: &Context, event: &str) -> Option<&Feed> {
         let feed = self.feeds.get(event)?;
-        self.inner.authorize(cx.caller()?.id, Permission::Subscribe(event)).ok()?;
+        self.access.authorize(cx.caller()?.id, Permission::Subscribe(event)).ok()?;
         Some(feed)
     }
 }
@@ -62,7 +63,7 @@ impl Exporter for ExporterService {
 pub(super) async fn fill(bridge: &BridgeState, event: &str, feed: &Feed) {
     let inner = &bridge.inner;
     let mut siblings = bridge.siblings("nebula.imports.logs", "read");
-    siblings.retain(|node| !inner.mesh().peer(node).suspect);
+    siblings.retain(|node| !inner.membership().is_suspect(node));
     let deadline = Instant::now() + COPY_TIMEOUT;
     for sibling in siblings {
         let copied = tokio::time::timeout_at(deadline, copy(inner, sibling, event, feed)).await;

@@ -34,7 +34,8 @@ impl KnownGaps {
     pub(super) fn find_filler(
         &mut self,
         source: NodeId,
-        (run, missing): (u64, Range<u64>),
+        run: u64,
+        missing: Range<u64>,
         feeds: &[(NodeId, FeedState)],
     ) -> Option<NodeId> {
         self.0.insert((source, run), missing.end);
@@ -116,7 +117,7 @@ mod tests {
     fn gap_is_filled_from_the_log_with_its_earliest_event() {
         let [a, b, c] = nodes();
         let find = |of_b, of_c| {
-            KnownGaps::default().find_filler(a, (7, 10..20), &[(b, feed(of_b)), (c, feed(of_c))])
+            KnownGaps::default().find_filler(a, 7, 10..20, &[(b, feed(of_b)), (c, feed(of_c))])
         };
         assert_eq!(find(15..30, 12..30), Some(c));
         assert_eq!(find(1..11, 20..30), Some(b));
@@ -127,18 +128,18 @@ mod tests {
     fn gap_in_all_logs_is_skipped_in_the_one_that_resumes_first() {
         let [a, b, _] = nodes();
         let mut gaps = KnownGaps::default();
-        assert_eq!(gaps.find_filler(a, (7, 10..20), &[(b, feed(1..30))]), Some(b));
-        assert_eq!(gaps.find_filler(b, (7, 10..25), &[(a, feed(1..30))]), Some(a));
-        assert_eq!(gaps.find_filler(a, (7, 10..20), &[(b, feed(1..30))]), None);
+        assert_eq!(gaps.find_filler(a, 7, 10..20, &[(b, feed(1..30))]), Some(b));
+        assert_eq!(gaps.find_filler(b, 7, 10..25, &[(a, feed(1..30))]), Some(a));
+        assert_eq!(gaps.find_filler(a, 7, 10..20, &[(b, feed(1..30))]), None);
     }
 
     #[test]
     fn logs_with_gaps_in_different_runs_do_not_alternate() {
         let [a, b, _] = nodes();
         let mut gaps = KnownGaps::default();
-        assert_eq!(gaps.find_filler(a, (7, 10..20), &[(b, feed(1..30))]), Some(b));
-        assert_eq!(gaps.find_filler(b, (8, 10..20), &[(a, feed(1..30))]), Some(a));
-        assert_eq!(gaps.find_filler(a, (7, 10..20), &[(b, feed(1..30))]), None);
+        assert_eq!(gaps.find_filler(a, 7, 10..20, &[(b, feed(1..30))]), Some(b));
+        assert_eq!(gaps.find_filler(b, 8, 10..20, &[(a, feed(1..30))]), Some(a));
+        assert_eq!(gaps.find_filler(a, 7, 10..20, &[(b, feed(1..30))]), None);
     }
 
     #[test]

@@ -20,13 +20,13 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join;
-use macula::sync::Mutex;
 use nebula::extend::bridging::{has_overload_protection, in_cluster};
 use nebula::extend::events::{Delivery, EventCursor, EventSet};
 use nebula::extend::events::{OpaqueEvent, OpaqueEvents};
+use nebula::extend::util::Mutex;
+use nebula::extend::util::backoff::Backoff;
+use nebula::extend::util::event_store::ByteSize as _;
 use nebula::pubsub::PublishError;
-use nebula_util::backoff::Backoff;
-use nebula_util::event_store::ByteSize as _;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
@@ -173,7 +173,7 @@ impl Reader {
             Item::Retained(..) => return None,
         };
         let state = self.import.state.lock();
-        let missed = state.checkpoint.as_ref()?.missed_events(&state.position, (run, next));
+        let missed = state.checkpoint.as_ref()?.missed_events(&state.position, run, next);
         (missed > 0).then(|| (run, next - missed..next))
     }
 
@@ -243,7 +243,7 @@ impl Reader {
         // After a rewind, a skipped event is no loss for subscribers if it is before `delivered`.
         // If it is before `published`, only the groups that wait for its replay lose it.
         let (missed, by_subscribers, by_groups) = self.update_progress(|checkpoint, position| {
-            let missed = checkpoint.missed_events(position, (run, next));
+            let missed = checkpoint.missed_events(position, run, next);
             let missed_beyond = |cursor: &EventCursor| {
                 missed.min(next.saturating_sub(cursor.get(run).unwrap_or(0)))
             };
@@ -253,7 +253,7 @@ impl Reader {
         if missed > 0 {
             let scoped = self.scoped(run);
             if by_subscribers > 0 {
-                self.events.skip_to((scoped, next), by_subscribers);
+                self.events.skip_to(scoped, next, by_subscribers);
             }
             self.events.report_group_loss(None, by_groups);
             for (group, lacking) in &mut *self.replays.lock() {
@@ -308,7 +308,7 @@ impl Reader {
             Ok(evicted) => self.on_queued(evicted),
             // Reading it again would not help.
             Err(PublishError::TooLarge { .. } | PublishError::KeyTooLarge { .. }) => {
-                self.events.skip_to((event.run, event.number.saturating_add(1)), 1);
+                self.events.skip_to(event.run, event.number.saturating_add(1), 1);
                 self.events.report_group_loss(None, (delivery == Delivery::New).into());
             }
             Err(error) => return Err(error.to_string()),

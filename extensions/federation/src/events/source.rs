@@ -11,8 +11,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use nebula::extend::util::Discard as _;
 use nebula::nodes::NodeId;
-use nebula_util::discard::Discard as _;
 use tokio::time::{Instant, sleep};
 
 use super::contract::FeedState;
@@ -105,12 +105,12 @@ impl Reader {
     ) -> Result<Option<NodeId>, String> {
         let mut other_feeds = None;
         for item in items {
-            while let Some(gap) = self.gap_before(&item) {
+            while let Some((run, missing)) = self.gap_before(&item) {
                 let feeds = match other_feeds.take() {
                     Some(feeds) => feeds,
                     None => self.load_other_feeds(source).await,
                 };
-                if let Some(filler) = gaps.find_filler(source, gap, &feeds) {
+                if let Some(filler) = gaps.find_filler(source, run, missing, &feeds) {
                     return Ok(Some(filler));
                 }
 

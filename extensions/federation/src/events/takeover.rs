@@ -19,8 +19,8 @@ use std::time::Duration;
 
 use futures_util::future::{join, join_all};
 use nebula::extend::events::{EventCursor, EventSet, GroupBacklog};
+use nebula::extend::util::Discard as _;
 use nebula::nodes::NodeId;
-use nebula_util::discard::Discard as _;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::checkpoint::{Checkpoint, Predecessor};
@@ -122,17 +122,7 @@ impl Reader {
             start_at_baseline(&mut checkpoint, &mut position, &feeds);
         }
 
-        let losses = feeds.iter().map(|(node, feed)| {
-            let runs = self.scoped_runs(&feed.end);
-            let unlogged =
-                |Replay { events, .. }: &Replay| events.count() - events.with_runs(&runs).count();
-            let missed = checkpoint.missed_events_in(&position, feed);
-            let loss = replays.values().map(unlogged).fold(missed, u64::saturating_add);
-            (loss, *node, feed)
-        });
-        // The reader's id is random, so ties spread the importing clusters over the exporters.
-        let tie_breaker = |node: &NodeId| node.as_bytes()[0] ^ self.id as u8;
-        let best = losses.min_by_key(|(loss, node, _)| (*loss, tie_breaker(node)));
+        let best = self.best_exporter(&feeds, &checkpoint, &position, &replays);
         let (loss, source, feed) = best.ok_or_else(no_exporter)?;
 
         let may_lose_events = awaits_reply || loss > 0;
@@ -160,6 +150,28 @@ impl Reader {
         // A successor must know which exporter to ask about the events in flight.
         self.commit().await;
         Ok(Some(source))
+    }
+
+    /// The exporter whose log lacks the fewest events, with their number and the state of that log.
+    fn best_exporter<'f>(
+        &self,
+        feeds: &'f [(NodeId, FeedState)],
+        checkpoint: &Checkpoint,
+        position: &EventCursor,
+        replays: &Replays,
+    ) -> Option<(u64, NodeId, &'f FeedState)> {
+        let losses = feeds.iter().map(|(node, feed)| {
+            let runs = self.scoped_runs(&feed.end);
+            let unlogged =
+                |Replay { events, .. }: &Replay| events.count() - events.with_runs(&runs).count();
+            let missed = checkpoint.missed_events_in(position, feed);
+            let loss = replays.values().map(unlogged).fold(missed, u64::saturating_add);
+            (loss, *node, feed)
+        });
+
+        // The reader's id is random, so ties spread the importing clusters over the exporters.
+        let tie_breaker = |node: &NodeId| node.as_bytes()[0] ^ self.id as u8;
+        losses.min_by_key(|(loss, node, _)| (*loss, tie_breaker(node)))
     }
 
     /// Determines what each group lacks of the events that earlier readers have published.

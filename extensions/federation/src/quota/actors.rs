@@ -69,10 +69,12 @@ impl Usage {
         let mut queues = self.actors.lock();
         let slots = queues.slots_per_key;
         // An admitted call holds two references.
-        let waiting_for_key = queues.keys.get(key).map_or(0, |it| {
-            (Arc::strong_count(it) - 1).saturating_sub(2 * (slots - it.available_permits()))
+        let waiting_for_key = queues.keys.get(key).map_or(0, |key_slots| {
+            (Arc::strong_count(key_slots) - 1)
+                .saturating_sub(2 * (slots - key_slots.available_permits()))
         });
-        let has_key_slot = queues.keys.get(key).is_none_or(|it| it.available_permits() > 0);
+        let has_key_slot =
+            queues.keys.get(key).is_none_or(|key_slots| key_slots.available_permits() > 0);
         // A full queue does not reject a call that need not wait.
         let may_wait = queues.waiting < MAX_WAITING && queues.waiting_bytes < MAX_WAITING_BYTES;
         let must_wait = waiting_for_key > 0 || !has_key_slot;
@@ -114,7 +116,7 @@ impl Drop for ActorCall {
         if was_waiting {
             queues.stop_waiting(self.bytes);
         }
-        if self.key_slots.take().is_some_and(|it| Arc::strong_count(&it) == 2) {
+        if self.key_slots.take().is_some_and(|key_slots| Arc::strong_count(&key_slots) == 2) {
             queues.keys.remove(&self.key);
         }
     }

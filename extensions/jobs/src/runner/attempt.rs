@@ -168,8 +168,9 @@ impl Attempt {
         let trace = trace.map(|trace| trace.to_string());
         let mut headers = vec![(JOB_HEADER, job_header.as_str())];
         headers.extend(trace.as_deref().map(|trace| (TRACEPARENT_HEADER, trace)));
-        let mut response = pin!(call.make_with_headers(
+        let mut response = pin!(nebula::extend::jobs::make_with_headers(
             node,
+            call,
             nebula::extend::jobs::timeout_on(node, call),
             &headers
         ));

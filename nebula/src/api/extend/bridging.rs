@@ -19,11 +19,11 @@ use macula::identity::NodeId;
 pub use macula::rpc::admission::Gate;
 pub use macula::rpc::{Handled, Handler, HandlerError, HandlerFuture, Incoming, Method, Service};
 pub use macula::{HeldServices, ServeError};
+pub use nebula_util::fnv::method_id;
 
 pub use crate::bridges::drain_guard::DrainGuard;
 pub use crate::contract::info::bridges::{
-    BRIDGE_METHOD, IMPORTS_PREFIX, UNRESPONSIVE_MARKER, any_cluster, in_cluster, method_id,
-    versions_of,
+    BRIDGE_METHOD, IMPORTS_PREFIX, UNRESPONSIVE_MARKER, any_cluster, in_cluster, versions_of,
 };
 pub use crate::contract::wire_keys::{
     CLUSTERS_METADATA, KNOWN_CLUSTERS_METADATA, TURNS_HEADER, VERSION_HEADER, VERSIONS_METADATA,

@@ -1,5 +1,10 @@
 //! Queries for operators' tools: which nodes should serve a service, and where a call would go.
 
+use macula::identity::NodeId;
+use macula::trust::Certificate;
+#[cfg(feature = "json")]
+use nebula_codec::wire::Wire;
+
 #[cfg(feature = "json")]
 use crate::call::client::raw::RawCall;
 use crate::call::error::CallError;
@@ -11,8 +16,6 @@ pub use crate::diagnostics::roster::ServiceRoster;
 #[cfg(all(feature = "fleets", feature = "json"))]
 pub use crate::fleets::leaf_targets::LeafTargets;
 use crate::node::Node;
-use macula::identity::NodeId;
-use macula::trust::Certificate;
 
 /// Returns the matching members of a service, after waiting briefly for what the node lacks.
 ///
@@ -39,7 +42,7 @@ pub async fn leaf_certificates(
 
 /// The selector that was set on a call.
 #[cfg(feature = "json")]
-pub fn selector<'a>(call: &'a RawCall<'_, impl nebula_codec::wire::Wire>) -> Option<&'a Selector> {
+pub fn selector<'a>(call: &'a RawCall<'_, impl Wire>) -> Option<&'a Selector> {
     call.selector()
 }
 
@@ -59,8 +62,8 @@ pub async fn describe(call: RawCall<'_>) -> Result<ServiceDescription, CallError
 ///
 /// This function is cancel safe.
 #[cfg(all(feature = "fleets", feature = "json"))]
-pub fn leaf_targets(
-    call: &RawCall<'_, impl nebula_codec::wire::Wire>,
-) -> futures_util::future::BoxFuture<'static, LeafTargets> {
+pub fn leaf_targets<V: Wire>(
+    call: &RawCall<'_, V>,
+) -> impl Future<Output = LeafTargets> + Send + use<V> {
     call.leaf_targets()
 }

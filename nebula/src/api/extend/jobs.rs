@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
+use macula::rpc::Headers;
 use nebula_codec::size_limit::count_discarded;
 
 use crate::call::client::stored::{ConcurrencyLimits, StoredCall};
+use crate::call::error::CallError;
 use crate::contract::context::Context;
 pub use crate::contract::wire_keys::JOB_HEADER;
 use crate::node::Node;
@@ -20,6 +22,22 @@ pub fn with_size_limit<T>(limit: usize, convert: impl FnOnce() -> T) -> Result<T
         // The buffer keeps `limit + 1` bytes, and the rest is discarded.
         (_, discarded) => Err(limit + 1 + discarded),
     }
+}
+
+/// Like [`StoredCall::make`], but adds `headers` to the call, and also returns the [reply
+/// headers](Context::reply_header), even with an application error. A header that is invalid or
+/// does not fit is omitted.
+///
+/// # Cancel safety
+///
+/// Dropping the future cancels the call. The method may have run, completely or in part.
+pub async fn make_with_headers(
+    node: &Node,
+    call: &StoredCall,
+    timeout: Duration,
+    headers: &[(&str, &str)],
+) -> (Result<(), CallError<String>>, Headers) {
+    call.call_via(node.calling_node(), timeout, headers).await
 }
 
 /// Like [`StoredCall::timeout`], but if neither the call nor its client set a timeout, prefers the

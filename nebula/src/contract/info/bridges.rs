@@ -37,11 +37,6 @@ pub fn any_cluster(service: &str) -> String {
     format!("{ANY_CLUSTER_PREFIX}{service}")
 }
 
-/// The wire id of a method.
-pub const fn method_id(service: &str, method: &str) -> u64 {
-    fnv::method_id(service, method)
-}
-
 /// The versions of the instances that a service stands for. There are several only on a bridge.
 pub fn versions_of(service: &ServiceRecord) -> impl Iterator<Item = &str> {
     service.metadata.get(VERSIONS_METADATA).unwrap_or(&service.version).split(',')
@@ -74,6 +69,7 @@ pub(crate) fn is_bridged_name(offered: &str, service: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use fnv::method_id;
 
     #[test]
     fn callers_ask_for_the_ids_that_bridges_offer() {

@@ -94,7 +94,7 @@ impl Dispatcher<'_> {
 
         loop {
             while let Some((job, worker)) = self.next_job()? {
-                calls.push(dispatch(client, topic, (job, worker), self.health.track(&worker.node)));
+                calls.push(dispatch(client, topic, job, worker, self.health.track(&worker.node)));
             }
             self.count_losses()?;
             topic.notify_changed();
@@ -102,7 +102,11 @@ impl Dispatcher<'_> {
             let (has_workers, needs_worker) =
                 self.queue.with(|group| (group.has_workers, group.queue.needs_worker()))?;
             if needs_worker {
-                probes.extend(self.workers.probe_busy().map(|worker| probe(client, worker)));
+                probes.extend(
+                    self.workers
+                        .probe_busy()
+                        .map(|(worker, denied_at)| probe(client, worker, denied_at)),
+                );
             } else if !probes.is_empty() {
                 // Cancel the probes, so that no worker reserves a slot for this node any more.
                 probes.clear();
@@ -115,7 +119,7 @@ impl Dispatcher<'_> {
             close_at =
                 (!has_workers).then(|| close_at.unwrap_or_else(|| Instant::now() + WORKER_TIMEOUT));
             tokio::select! {
-                Some((sent, reply)) = calls.next() => self.on_reply(sent, &reply)?,
+                Some((job, worker, reply)) = calls.next() => self.on_reply(job, worker, &reply)?,
                 Some((worker, reply)) = probes.next() => self.on_probe(worker, &reply)?,
                 Ok(()) = view_changes.changed() => self.refresh_workers(),
                 () = wake.notified() => {}
@@ -177,11 +181,11 @@ impl Dispatcher<'_> {
         Some(())
     }
 
-    fn on_reply(&mut self, (job, worker): (GroupJob, WorkerId), reply: &WorkerReply) -> Option<()> {
+    fn on_reply(&mut self, job: GroupJob, worker: WorkerId, reply: &WorkerReply) -> Option<()> {
         self.workers.finished(worker, !matches!(reply, Ok(HandleReply::Busy) | Err(_)));
         self.queue.with(|group| {
             let is_idempotent = self.queue.topic.info.idempotent || group.is_idempotent;
-            group.queue.on_reply((job, worker), reply, is_idempotent);
+            group.queue.on_reply(job, worker, reply, is_idempotent);
             group.is_hung &= !matches!(reply, Ok(HandleReply::Done | HandleReply::Failed(_)));
         })?;
         self.track_denial(worker, reply.as_ref().err())
@@ -284,7 +288,8 @@ type ProbeReply = Result<bool, DispatchFailure>;
 /// Long-polls a busy worker until it is free.
 async fn probe(
     client: &EventWorkerClient,
-    (worker, denied_at): (WorkerId, Option<Instant>),
+    worker: WorkerId,
+    denied_at: Option<Instant>,
 ) -> (WorkerId, ProbeReply) {
     if let Some(denied_at) = denied_at {
         sleep_until(denied_at + DENIED_RETRY_DELAY).await;
@@ -306,9 +311,10 @@ async fn probe(
 async fn dispatch(
     client: &EventWorkerClient,
     topic: &Topic,
-    (job, worker): (GroupJob, WorkerId),
+    job: GroupJob,
+    worker: WorkerId,
     tracked: Option<TrackedAttempt>,
-) -> ((GroupJob, WorkerId), WorkerReply) {
+) -> (GroupJob, WorkerId, WorkerReply) {
     let mut call =
         client.handle(job.event.body()).to(worker.node).no_wait().timeout(HANDLER_TIMEOUT);
     if let Some(cluster) = job.event.cluster() {
@@ -342,7 +348,7 @@ async fn dispatch(
             _ => AttemptOutcome::Inconclusive,
         };
     }
-    ((job, worker), reply)
+    (job, worker, reply)
 }
 
 /// What a failed call means for its event. As for any call, `executed` says whether it has run.

@@ -3,7 +3,7 @@
 //! An `OpaqueEvents` handle wraps a `Topic` that has the events' real name, but `OpaqueEvent` as
 //! its Rust type. Such a topic exchanges events in CBOR, and never decodes them. A bridge reads
 //! events with `observe` in one cluster, and writes them with `republish` (`republish.rs`) in
-//! another, which preserves their origin. `subscribe` and `publish` are the simpler, public pair.
+//! another, which preserves their origin.
 
 use std::any::TypeId;
 use std::sync::Arc;
@@ -14,23 +14,19 @@ use macula::identity::NodeId;
 use super::logic::opaque_event::{OpaqueBatch, OpaqueEvent};
 use crate::call::reply::NodeRef;
 use crate::events::contract::EventSourceClient;
-use crate::events::error::{PublishError, SameName, SubscribeError};
+use crate::events::error::{SameName, SubscribeError};
 use crate::events::event::EventInfo;
 use crate::events::outcomes::metrics::TopicMetrics;
 use crate::events::publishing::logic::subscribing_nodes::EventTypeKeys;
-use crate::events::publishing::publish::publish_encoded;
 use crate::events::subscribing::announce::PUBLISHER;
 use crate::events::subscribing::logic::sequence::OrderedBatch;
-use crate::events::subscribing::subscribe::{
-    ANNOUNCE_TIMEOUT, Subscribe, SubscriptionGuard, register,
-};
-use crate::events::subscribing::subscription::Subscription;
+use crate::events::subscribing::register::{SubscriptionGuard, register};
+use crate::events::subscribing::subscribe::ANNOUNCE_TIMEOUT;
 use crate::events::topic::Topic;
-use crate::events::topic::logic::outbox::OutgoingEvent;
 use crate::events::topic::registry::Topics;
 use crate::events::topic::subscribers::LocalSubscription;
+use crate::events::wire::batch::BatchHeader;
 use crate::events::wire::frames;
-use crate::events::wire::interest::KeySelection;
 use crate::node::Node;
 use crate::node::support::{in_runtime, others_serving};
 
@@ -46,21 +42,6 @@ impl std::fmt::Debug for ObserverGuard {
 
 /// A handle to the events of one name, on a node that does not have their type. It can receive
 /// these events, and republish events that were received elsewhere.
-///
-/// ```no_run
-/// # use nebula::extend::events::OpaqueEvents;
-/// # async fn example(here: &nebula::Node, there: &nebula::Node) -> Result<(), Box<dyn std::error::Error>> {
-/// let mut prices = OpaqueEvents::new(here, "PriceChanged")?.subscribe(1024).await?;
-/// let copies = OpaqueEvents::new(there, "PriceChanged")?;
-/// while let Some(price) = prices.next().await {
-///     match price {
-///         Ok(price) => copies.publish((*price).clone()).await?,
-///         Err(missed) => copies.report_missed(missed.count),
-///     }
-/// }
-/// # Ok(())
-/// # }
-/// ```
 #[derive(Clone)]
 pub struct OpaqueEvents {
     pub(crate) node: Node,
@@ -96,51 +77,9 @@ impl OpaqueEvents {
         Self { cluster: Some(cluster.into()), ..self }
     }
 
-    /// Subscribes to the events that other nodes publish from now on, with the given
-    /// [`buffer`](Subscribe::buffer) size.
-    ///
-    /// # Errors
-    ///
-    /// As for [`Node::subscribe`].
-    ///
-    /// # Cancel safety
-    ///
-    /// Dropping the future removes the subscription.
-    pub async fn subscribe(
-        &self,
-        buffer: usize,
-    ) -> Result<Subscription<OpaqueEvent>, SubscribeError> {
-        let subscribe = Subscribe::new(&self.node).buffer(buffer).from_others();
-        let topic = Arc::clone(&self.topic);
-        subscribe.subscribe_to(|_| Ok(topic)).await
-    }
-
-    /// Publishes an event with this node as its publisher.
-    ///
-    /// # Errors
-    ///
-    /// As for [`Node::publish`].
-    ///
-    /// # Cancel safety
-    ///
-    /// If the future is dropped, the event is either queued for all its receivers or not published.
-    pub async fn publish(&self, event: OpaqueEvent) -> Result<(), PublishError> {
-        let topic = Arc::clone(&self.topic);
-        // The event is already encoded, so the encoder needs none of its other arguments.
-        let published = publish_encoded(&self.node, topic, Arc::new(event), |event, _, _, _| {
-            // This is the event from above, so the downcast cannot fail, and any error will do.
-            let event: &OpaqueEvent = event.downcast_ref().ok_or(PublishError::NodeStopped)?;
-            // Only retained events have a publish time.
-            let time = 0;
-            let cbor = event.encode(time)?;
-            Ok(OutgoingEvent { key: cbor.key(), compact: None, cbor: Some(cbor) })
-        });
-        in_runtime(&self.node, published).await
-    }
-
-    /// Passes each batch of events from another node to `observer`, which must not block. Unlike a
-    /// subscription, it sees retained events and the position of publishers that are idle. It does
-    /// not see [republished](Self::republish) events.
+    /// Passes each batch of events from another node to `observer`, which must not block. It also
+    /// sees retained events and the position of publishers that are idle. It does not see
+    /// [republished](Self::republish) events.
     ///
     /// # Errors
     ///
@@ -153,13 +92,7 @@ impl OpaqueEvents {
         &self,
         observer: impl Fn(&OpaqueBatch) + Send + Sync + 'static,
     ) -> Result<ObserverGuard, SubscribeError> {
-        // An observer gets whole batches, so the subscription's buffer stays unused.
-        let is_lossless = false;
-        let excluded_node = None;
-        let max_events = 1;
-        let mut subscriber =
-            LocalSubscription::new(KeySelection::default(), is_lossless, excluded_node, max_events);
-        subscriber.observer = Some(Arc::new(observer));
+        let subscriber = LocalSubscription::with_observer(Arc::new(observer));
         let registered = register(&self.node, Arc::clone(&self.topic), subscriber);
         in_runtime(&self.node, registered).await.map(ObserverGuard)
     }
@@ -177,11 +110,6 @@ impl OpaqueEvents {
         };
         let asked = others_serving(&self.node, PUBLISHER).into_iter().map(|peer| ask(peer.id));
         join_all(Vec::from_iter(asked)).await.into_iter().flatten().collect()
-    }
-
-    /// Makes subscriptions on other nodes report `count` missed events.
-    pub fn report_missed(&self, count: u64) {
-        self.topic.outbox.lock().report_missed(count);
     }
 }
 
@@ -207,33 +135,22 @@ impl Topic {
         self.type_id == TypeId::of::<OpaqueEvent>()
     }
 
-    /// Passes a batch to the observers. Returns whether there are other subscriptions.
-    pub(crate) fn notify_observers(&self, publisher: &NodeRef, ordered: &OrderedBatch) -> bool {
-        let subscribers = self.subscribers.read();
-        let observers = subscribers.observers();
-        let subscription_count = subscribers.len();
-        drop(subscribers);
-
-        let head = ordered.batch.head;
+    /// Passes a batch to the observers, which are the only subscribers of an opaque topic.
+    pub(crate) fn notify_observers(&self, publisher: &NodeRef, ordered: &OrderedBatch) {
+        let observers = self.subscribers.read().observers();
         // A malformed batch was already logged on receipt, and has no events here.
         let (frames, _) = frames::read_with_positions(&ordered.batch.events).unwrap_or_default();
         // Observers do not see republished events, which are those with an origin.
-        if !observers.is_empty() && frames.iter().all(|frame| frame.origin.is_none()) {
-            let frames = frames.iter().filter(|frame| frame.seq >= ordered.first_new_seq);
-            let events = frames.filter_map(|frame| OpaqueEvent::from_frame(frame, head.run));
-            let publisher = publisher.clone();
-            let events = Vec::from_iter(events);
-            self.metrics.received(events.len() as u64);
-            let batch = OpaqueBatch {
-                publisher,
-                run: head.run,
-                opened: head.opened,
-                events,
-                end: head.end,
-            };
-            observers.iter().for_each(|observer| observer(&batch));
+        if observers.is_empty() || frames.iter().any(|frame| frame.origin.is_some()) {
+            return;
         }
 
-        observers.len() < subscription_count
+        let BatchHeader { run, opened, end, .. } = ordered.batch.head;
+        let frames = frames.iter().filter(|frame| frame.seq >= ordered.first_new_seq);
+        let events = Vec::from_iter(frames.filter_map(|frame| OpaqueEvent::from_frame(frame, run)));
+        self.metrics.received(events.len() as u64);
+
+        let batch = OpaqueBatch { publisher: publisher.clone(), run, opened, events, end };
+        observers.iter().for_each(|observer| observer(&batch));
     }
 }

@@ -26,9 +26,10 @@ use crate::events::error::PublishError;
 use crate::events::groups::sender::dispatch_to_workers;
 use crate::events::outcomes::logic::ledger::Loss;
 use crate::events::publishing::logic::subscribing_nodes::group_service;
-use crate::events::publishing::publish::{DEFAULT_TIMEOUT, ensure_publishing};
+use crate::events::publishing::pending::ensure_publishing;
+use crate::events::publishing::publish::DEFAULT_TIMEOUT;
 use crate::events::topic::Topic;
-use crate::events::topic::logic::outbox::Delivery;
+use crate::events::topic::logic::outbox::{Delivery, Imported};
 use crate::events::topic::logic::pacing::Admission;
 use crate::events::wire::cursor::EventCursor;
 use crate::events::wire::event_set::EventSet;
@@ -70,13 +71,13 @@ const HUNG_GROUP_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl OpaqueEvents {
     /// Discovers the subscribing nodes, as the first published event does. Before that,
-    /// [`report_missed`](Self::report_missed) reaches no node.
+    /// [`skip_to`](Self::skip_to) reaches no node.
     ///
     /// This method is cancel safe.
     ///
     /// # Errors
     ///
-    /// As for [`Node::publish`].
+    /// As for [`Node::publish`](crate::Node::publish).
     pub async fn start_publishing(&self) -> Result<(), PublishError> {
         let deadline = Instant::now() + DEFAULT_TIMEOUT;
         in_runtime(&self.node, ensure_publishing(&self.node, &self.topic, deadline)).await
@@ -99,7 +100,7 @@ impl OpaqueEvents {
     ///
     /// # Errors
     ///
-    /// As for [`Node::publish`]. The event was not published.
+    /// As for [`Node::publish`](crate::Node::publish). The event was not published.
     pub async fn republish(
         &self,
         event: &OpaqueEvent,
@@ -176,8 +177,8 @@ impl OpaqueEvents {
         self.topic.outbox.lock().imports.0.remove(self.cluster.as_deref().unwrap_or_default());
     }
 
-    /// Like [`report_missed`](Self::report_missed), for the events of `run` before `next`.
-    pub fn skip_to(&self, (run, next): (u64, u64), count: u64) {
+    /// Advances `run` to `next`, and makes subscriptions on other nodes report `count` missed events.
+    pub fn skip_to(&self, run: u64, next: u64, count: u64) {
         let mut outbox = self.topic.outbox.lock();
         outbox.imports.advance(self.cluster.as_deref(), run, next);
         outbox.report_missed(count);
@@ -243,7 +244,7 @@ impl OpaqueEvents {
     ///
     /// # Errors
     ///
-    /// As for [`Node::publish`]. The event was not queued.
+    /// As for [`Node::publish`](crate::Node::publish). The event was not queued.
     pub async fn replay(
         &self,
         group: &str,
@@ -329,7 +330,8 @@ impl Topic {
         // Record the time. The event is retained unless a newer event of its key is known.
         let retains = time > 0 && self.newest_event_times.lock().add(event.key_bytes(), time);
         let origin = Origin { run: event.run, seq: event.number, is_retained };
-        let dropped = outbox.republish(&cbor, annotated_key, (origin, cluster, delivery), retains);
+        let dropped =
+            outbox.republish(&cbor, annotated_key, Imported { origin, cluster, delivery, retains });
         drop(outbox);
 
         let is_received_locally = false;

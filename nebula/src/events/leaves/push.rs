@@ -71,7 +71,7 @@ pub(crate) fn subscribers(node: &Node, event: &str) -> BTreeSet<NodeId> {
 }
 
 /// Aborts the task of a subscription. Returns whether the leaf had this subscription.
-pub(crate) fn unsubscribe(node: &Node, leaf: NodeId, (slot, id): (u8, u64)) -> bool {
+pub(crate) fn unsubscribe(node: &Node, leaf: NodeId, slot: u8, id: u64) -> bool {
     let Some(pushers) = node.extensions().get::<Pushers>() else { return false };
     let mut tasks = pushers.tasks.lock();
     let is_current = tasks.get(&(leaf, slot)).is_some_and(|task| task.subscription == id);

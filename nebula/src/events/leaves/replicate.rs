@@ -43,7 +43,8 @@ const FAILURES_BEFORE_WARNING: u32 = 8;
 pub(crate) fn serve(
     node: &Node,
     caller: NodeId,
-    (sent_at, request): (Millis, Replicate),
+    sent_at: Millis,
+    request: Replicate,
 ) -> Result<ReplicaState, HandlerError> {
     let mesh = node.mesh();
     let is_hub = mesh.record(&caller).is_some_and(|record| record.tags.contains(HUB));
@@ -90,11 +91,11 @@ pub(crate) fn serve(
 }
 
 async fn send(node: &Node, hub: NodeId, request: Replicate) -> Result<ReplicaState, RpcError> {
-    let request = (clock(node), request);
+    let sent_at = clock(node);
     if hub == node.id() {
-        return serve(node, hub, request).map_err(to_rpc_error);
+        return serve(node, hub, sent_at, request).map_err(to_rpc_error);
     }
-    call(node.mesh(), hub, REPLICATE, &request).await
+    call(node.mesh(), hub, REPLICATE, &(sent_at, request)).await
 }
 
 struct Transferred {
@@ -110,7 +111,8 @@ async fn transfer(
     node: &Node,
     hub: NodeId,
     event: &str,
-    (heads, forgotten_at): (Vec<(Run, u64)>, Option<Millis>),
+    heads: Vec<(Run, u64)>,
+    forgotten_at: Option<Millis>,
     segments: impl Fn(u64, u64) -> Option<Vec<Segment>>,
 ) -> Result<Transferred, RpcError> {
     let runs = heads.iter().map(|(run, _)| run.id).collect();
@@ -148,7 +150,7 @@ pub(crate) async fn backfill(
     end: u64,
 ) -> Result<(), RpcError> {
     let segments = |_, from| Some(topic.outbox.lock().store.as_ref()?.segments(from));
-    match transfer(node, hub, topic.versioned_name(), (vec![(run, end)], None), segments).await {
+    match transfer(node, hub, topic.versioned_name(), vec![(run, end)], None, segments).await {
         Err(error) if permanent_error(&error).is_some() => {
             note_failure(node, hub, &error);
             tracing::warn!(target: "nebula::pubsub::transfer", event = topic.info.name, %error, "cannot send earlier events to hub; its leaves will miss them");
@@ -177,18 +179,18 @@ async fn sync(node: &Node, hub: NodeId) -> Result<bool, RpcError> {
     let since = (!node.is_drained()).then(|| logs.complete_since());
     // An empty offer only fetches `hub_run`.
     let Transferred { hub_run, mut is_granted } =
-        transfer(node, hub, "", Default::default(), |_, _| None).await?;
+        transfer(node, hub, "", Vec::new(), None, |_, _| None).await?;
 
     for (event, shared) in logs.all() {
         if node.mesh().denial(hub, Permission::Subscribe(&event)).is_some() {
             is_granted = false;
             continue;
         }
-        let heads = shared.inspect(|log| {
+        let (heads, forgotten_at) = shared.inspect(|log| {
             (log.runs().map(|(run, store)| (run.clone(), store.next())).collect(), log.forgotten_at)
         });
         let segments = |run, from| shared.inspect(|log| Some(log.get(run)?.segments(from)));
-        is_granted &= transfer(node, hub, &event, heads, segments).await?.is_granted;
+        is_granted &= transfer(node, hub, &event, heads, forgotten_at, segments).await?.is_granted;
     }
 
     if is_granted && let Some(since) = since {

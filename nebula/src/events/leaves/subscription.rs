@@ -307,8 +307,10 @@ impl SubscriptionTask {
             match frame.and_then(|frame| Some((frame, topic.decode_with_key(frame.body)?))) {
                 Some((frame, (event, key))) if subscriber.key_selection.matches(&key) => {
                     // Only retained events have a time. The previous hub may have sent a newer one.
-                    let stamp = (frame.time, publisher.id);
-                    if frame.time > 0 && !follower.accept_retained(&key, stamp, Instant::now()) {
+                    let now = Instant::now();
+                    if frame.time > 0
+                        && !follower.accept_retained(&key, frame.time, publisher.id, now)
+                    {
                         continue;
                     }
                     topic.metrics.received(1);

@@ -122,6 +122,7 @@ async fn upload_queue(node: Node, topic: Arc<Topic>, wake: Arc<Notify>) {
             Box::pin(wait_for_grant(&node, &topic, &mut uploader, reason.into())).await;
             continue;
         }
+
         next_seq += batch.head.lost + u64::from(count);
         lost = upload.lost;
         let receipts = with_queue(&topic, |queue| queue.take_receipts()).unwrap_or_default();
@@ -143,12 +144,7 @@ async fn upload_queue(node: Node, topic: Arc<Topic>, wake: Arc<Notify>) {
             }
             Some(Err(Rejection::Invalid(error))) => {
                 lost += u64::from(count);
-                topic.metrics.dropped(count.into());
-                held::count_for_all_groups(&node, &topic, Loss::OnLeaf, count.into(), &error);
-                tracing::warn!(target: "nebula::pubsub::transfer", event = topic.info.name, error, "hub rejected events");
-                for receipt in receipts.into_values() {
-                    settle(Some(receipt), Outcome::Failed(&error));
-                }
+                report_rejection(&node, &topic, count, receipts.into_values(), &error);
             }
             _ => {}
         }
@@ -160,6 +156,22 @@ async fn upload_queue(node: Node, topic: Arc<Topic>, wake: Arc<Notify>) {
             queue.on_ack(EventBatch { head, events: upload.events }, head.end)
         });
         topic.notify_changed();
+    }
+}
+
+/// Counts and logs the events of an upload that the hub has rejected, and fails their receipts.
+fn report_rejection(
+    node: &Node,
+    topic: &Arc<Topic>,
+    count: u32,
+    receipts: impl Iterator<Item = ReceiptSender>,
+    error: &str,
+) {
+    topic.metrics.dropped(count.into());
+    held::count_for_all_groups(node, topic, Loss::OnLeaf, count.into(), error);
+    tracing::warn!(target: "nebula::pubsub::transfer", event = topic.info.name, error, "hub rejected events");
+    for receipt in receipts {
+        settle(Some(receipt), Outcome::Failed(error));
     }
 }
 

@@ -3,10 +3,12 @@
 //! Guarantee: each node gets a publisher's events in order. A batch is retransmitted until it is
 //! acknowledged, and the next batch reports the events that a full queue has dropped.
 //!
-//! `publish.rs` encodes an event, and hands it to its topic. `receivers.rs` opens and closes queues
-//! as the directory changes, and one task per queue sends the batches (`sender.rs`).
+//! `publish.rs` hands an event to its topic, or to `pending.rs` if it has to wait. `receivers.rs`
+//! opens and closes queues as the directory changes, and one task per queue sends the batches (`sender.rs`).
 
+mod encode;
 pub(crate) mod logic;
+pub(crate) mod pending;
 pub(crate) mod publish;
 pub(crate) mod receivers;
 pub(crate) mod sender;

@@ -16,7 +16,7 @@ use macula::rpc::RpcError;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use super::logic::peer_queue::PeerQueue;
+use super::logic::peer_queue::{PeerQueue, UnencodedBatch};
 use crate::call::error::CallError;
 use crate::contract::wire_keys::ANNOTATED_KEYS_METADATA;
 use crate::events::contract::{BatchReply, DENIED_RETRY_DELAY, EventReceiverClient};
@@ -67,17 +67,9 @@ pub(crate) async fn send_events(
         }
     };
 
-    // Events that the peer has missed since it subscribed are reported before the first batch.
+    let queue = QueueHandle { topic: &topic, recipient: &recipient, wake: &wake };
     if matches!(recipient, Recipient::Node(_)) {
-        while let Some(session) = with_queue(&topic, &recipient, &wake, |queue, _| queue.session) {
-            let reported = report_before_session(&topic, &client, peer, session).await;
-            let Err(error) = reported else { break };
-            if is_permanent_error(&error) {
-                break;
-            }
-            tracing::debug!(target: "nebula::pubsub::transfer", %peer, %error, "cannot report earlier events as missed; retrying");
-            tokio::time::sleep(RETRANSMIT_DELAY).await;
-        }
+        queue.report_earlier_losses(&client, peer).await;
     }
 
     let annotates_keys = topic.has_keys && wants_annotated_keys(&node, peer, service);
@@ -100,37 +92,18 @@ pub(crate) async fn send_events(
     loop {
         // Fill the send window.
         loop {
-            let next = |queue: &mut PeerQueue, imports: &Imports| {
-                let mut batch = queue.next_batch();
-                if let Some(batch) = batch.as_mut().filter(|_| !is_hub) {
-                    batch.add_positions(imports);
-                }
-                // Only a hub's handover needs the stall time, so other topics read no clock.
-                if topic.is_relay() {
-                    queue.stamp(Instant::now());
-                }
-                (batch, queue.is_half_empty(), queue.acked_until())
-            };
-
-            let Some((batch, has_capacity, acked_until)) =
-                with_queue(&topic, &recipient, &wake, next)
-            else {
-                return;
-            };
-
-            // Wakes the publishers that wait for capacity.
-            if has_capacity {
-                topic.notify_changed();
-            }
-
+            let Some((batch, acked_until)) = queue.next_batch(service) else { return };
             let Some(mut batch) = batch else { break };
 
             // Keys are in postcard, which a receiver cannot decode without their type. So a
             // gateway gets the key in CBOR instead, and a bridge asks for both encodings.
             if matches!(recipient, Recipient::Feed(_)) && !is_hub {
-                batch.map_events(|e| e.with_key(&topic.cbor_key(e).unwrap_or_default()));
+                batch
+                    .map_events(|event| event.with_key(&topic.cbor_key(event).unwrap_or_default()));
             } else if annotates_keys {
-                batch.map_events(|e| annotate(e, &topic.cbor_key(e).unwrap_or_default()));
+                batch.map_events(|event| {
+                    annotate(event, &topic.cbor_key(event).unwrap_or_default())
+                });
             }
 
             let batch = batch.encode();
@@ -149,7 +122,7 @@ pub(crate) async fn send_events(
                     Err(error) if error.is_permanent => topic.metrics.dropped(queue.abandon(batch)),
                     Err(_) => queue.retransmit(batch),
                 };
-                if with_queue(&topic, &recipient, &wake, apply_reply).is_none() {
+                if queue.with(apply_reply).is_none() {
                     return;
                 }
             }
@@ -176,21 +149,58 @@ fn wants_annotated_keys(node: &Node, peer: NodeId, service: &str) -> bool {
     service.is_some_and(|service| service.metadata.get(ANNOTATED_KEYS_METADATA).is_some())
 }
 
-/// Calls `work` with the queue of this task, if it still exists.
-fn with_queue<R>(
-    topic: &Topic,
-    recipient: &Recipient,
-    wake: &Arc<Notify>,
-    work: impl FnOnce(&mut PeerQueue, &Imports) -> R,
-) -> Option<R> {
-    let outbox = &mut *topic.outbox.lock();
-    let queue = match recipient {
-        Recipient::Node(peer) => &mut outbox.peers.get_mut(peer)?.queue,
-        Recipient::Feed(feed) => outbox.feeds.get_mut(&feed.id)?,
-    };
+/// Access to a send queue, valid while this task owns the queue.
+struct QueueHandle<'t> {
+    topic: &'t Topic,
+    recipient: &'t Recipient,
+    wake: &'t Arc<Notify>,
+}
 
-    // A peer that has left and returned has a new queue with its own task, under the same id.
-    Arc::ptr_eq(&queue.wake, wake).then(|| work(queue, &outbox.imports))
+impl QueueHandle<'_> {
+    /// Calls `work` with the queue, if it still exists.
+    fn with<R>(&self, work: impl FnOnce(&mut PeerQueue, &Imports) -> R) -> Option<R> {
+        let outbox = &mut *self.topic.outbox.lock();
+        let queue = match self.recipient {
+            Recipient::Node(peer) => &mut outbox.peers.get_mut(peer)?.queue,
+            Recipient::Feed(feed) => outbox.feeds.get_mut(&feed.id)?,
+        };
+
+        // A peer that has left and returned has a new queue with its own task, under the same id.
+        Arc::ptr_eq(&queue.wake, self.wake).then(|| work(queue, &outbox.imports))
+    }
+
+    /// Reports the events that the peer has missed since it subscribed, before the first batch.
+    async fn report_earlier_losses(&self, client: &EventReceiverClient, peer: NodeId) {
+        while let Some(session) = self.with(|queue, _| queue.session)
+            && let Err(error) = report_before_session(self.topic, client, peer, session).await
+            && !is_permanent_error(&error)
+        {
+            tracing::debug!(target: "nebula::pubsub::transfer", %peer, %error, "cannot report earlier events as missed; retrying");
+            tokio::time::sleep(RETRANSMIT_DELAY).await;
+        }
+    }
+
+    /// The next batch for `service`, if the window allows one, and the peer's acknowledged position.
+    /// `None` once the queue is closed.
+    fn next_batch(&self, service: &str) -> Option<(Option<UnencodedBatch>, u64)> {
+        let (batch, has_capacity, acked_until) = self.with(|queue, imports| {
+            let mut batch = queue.next_batch();
+            if let Some(batch) = batch.as_mut().filter(|_| service != HUB) {
+                batch.add_positions(imports);
+            }
+            // Only a hub's handover needs the stall time, so other topics read no clock.
+            if self.topic.is_relay() {
+                queue.stamp(Instant::now());
+            }
+            (batch, queue.is_half_empty(), queue.acked_until())
+        })?;
+
+        // Wakes the publishers that wait for capacity.
+        if has_capacity {
+            self.topic.notify_changed();
+        }
+        Some((batch, acked_until))
+    }
 }
 
 /// Whether the error is permanent, so that retrying the same message would fail again.

@@ -24,6 +24,7 @@ use macula::trust::access::Permission;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::uploads::{self, EVENT_COST};
+use crate::events::groups::logic::queue::Backlog;
 use crate::events::groups::sender::dispatch_to_workers;
 use crate::events::leaves::replicate::other_hubs;
 use crate::events::leaves::upkeep::{KnownGroups, Receivers};
@@ -121,7 +122,7 @@ pub(crate) async fn pass_to_hubs(node: &Node) -> usize {
         return 0;
     }
     let pass = async |queue: HandoverQueue<'_>| {
-        let mut events = queue.take_unawaited();
+        let mut events = queue.take(Backlog::Unawaited);
         let unconfirmed = queue.send_to_hubs(&mut events).await;
         queue.put_back(events);
         unconfirmed
@@ -154,19 +155,14 @@ impl<'a> HandoverQueue<'a> {
         queues
     }
 
-    /// Removes the events that no worker has, except those whose receipt is awaited.
-    fn take_unawaited(&self) -> VecDeque<EncodedEvent> {
-        self.take(false)
-    }
-
-    /// Removes all events that no worker has.
-    fn take_all(&self) -> VecDeque<EncodedEvent> {
-        self.take(true)
-    }
-
-    fn take(&self, all: bool) -> VecDeque<EncodedEvent> {
+    /// Removes events that no worker has.
+    fn take(&self, which: Backlog) -> VecDeque<EncodedEvent> {
         let mut outbox = self.topic.outbox.lock();
-        outbox.groups.get_mut(&self.group).map(|g| g.queue.take_backlog(all)).unwrap_or_default()
+        outbox
+            .groups
+            .get_mut(&self.group)
+            .map(|group| group.queue.take_backlog(which))
+            .unwrap_or_default()
     }
 
     fn put_back(&self, events: VecDeque<EncodedEvent>) {
@@ -187,18 +183,18 @@ impl<'a> HandoverQueue<'a> {
 
     /// Gives all events to other hubs or to their leaves. Returns how many are lost, or may be.
     async fn pass_on(self) -> usize {
-        let mut events = self.take_all();
+        let mut events = self.take(Backlog::All);
         // Events in flight return to the queue if their worker rejects them.
         let deadline = Instant::now() + REJECTION_TIME;
         while !self.is_idle() && Instant::now() < deadline {
             sleep(REJECTION_TIME / 20).await;
-            events.extend(self.take_all());
+            events.extend(self.take(Backlog::All));
         }
 
         // Events still in flight are not lost if their calls have arrived, because a handler
         // outlives its call. A call to a partitioned worker may never have arrived.
         let have_calls_arrived = self.is_idle() || self.reaches_all_workers().await;
-        events.extend(self.take_all());
+        events.extend(self.take(Backlog::All));
 
         let mut lost = self.send_to_hubs(&mut events).await;
 
@@ -221,7 +217,8 @@ impl<'a> HandoverQueue<'a> {
         }
 
         // The rest returns to the queue, where the shutdown reports it as unsent.
-        let rest = VecDeque::from_iter(by_leaf.into_values().flatten().chain(self.take_all()));
+        let rest =
+            VecDeque::from_iter(by_leaf.into_values().flatten().chain(self.take(Backlog::All)));
         lost += rest.len();
         self.put_back(rest);
         lost

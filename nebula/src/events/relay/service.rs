@@ -38,13 +38,19 @@ pub(crate) async fn serve(
         OPEN => reply(&session::open(node, leaf()?.record().node, decode(&call.body, 32)?)?),
         CLOSE => reply(&session::close(node, caller, decode(&call.body, 128)?).await),
         CONFIRM => reply(&uploads::confirm(node, caller, decode(&call.body, 32)?).await),
-        UNSUBSCRIBE => reply(&push::unsubscribe(node, caller, decode(&call.body, 32)?)),
+        UNSUBSCRIBE => {
+            let (slot, id) = decode(&call.body, 32)?;
+            reply(&push::unsubscribe(node, caller, slot, id))
+        }
         // The remaining methods are for members only.
         _ if node.mesh().is_leaf_peer(&caller) => Err(HandlerError::Malformed(
             "a leaf cannot publish to other leaves, or list them".into(),
         )),
         SUBSCRIBERS => reply(&push::subscribers(node, &decode::<String>(&call.body, 1024)?)),
-        REPLICATE => reply(&replicate::serve(node, caller, decode(&call.body, 2 * MAX_BYTES)?)?),
+        REPLICATE => {
+            let (sent_at, request) = decode(&call.body, 2 * MAX_BYTES)?;
+            reply(&replicate::serve(node, caller, sent_at, request)?)
+        }
         // `APPEND`
         _ => reply(&logs::append(node, caller, decode(&call.body, MAX_BYTES)?)?),
     }

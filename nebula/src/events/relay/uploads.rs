@@ -24,7 +24,7 @@ use crate::events::publishing::logic::subscribing_nodes::{
     EVENT_SERVICE_PREFIX, EventTypeKeys, SubscribingNodes, group_service,
     read_subscribers_of_leaves,
 };
-use crate::events::publishing::publish::ensure_publishing;
+use crate::events::publishing::pending::ensure_publishing;
 use crate::events::publishing::receivers::load_subscribing_nodes;
 use crate::events::topic::Topic;
 use crate::events::topic::logic::outbox::{Outbox, OutgoingEvent};
@@ -287,8 +287,10 @@ impl Topic {
     /// queue is suspended, unless its workers may be running and it blocks no other receiver.
     pub(crate) fn awaits_workers(&self, node: &Node, name: &str) -> bool {
         let may_run = Receivers::may_exist(node, &group_service(&self.service, name));
-        let is_known =
-            KnownGroups::for_node(node).names(node, &self.service).iter().any(|it| it == name);
+        let is_known = KnownGroups::for_node(node)
+            .names(node, &self.service)
+            .iter()
+            .any(|known| known == name);
 
         let mut outbox = self.outbox.lock();
         let is_only_receiver = outbox.count_receivers(&[]) == 0;

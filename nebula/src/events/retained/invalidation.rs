@@ -82,7 +82,7 @@ pub(crate) async fn send_claims(topic: Arc<Topic>, node: Node, peer: NodeId, wak
     };
 
     let advance =
-        |acknowledged: Vec<Claim>| topic.outbox.lock().advance_claims((peer, &wake), &acknowledged);
+        |acknowledged: Vec<Claim>| topic.outbox.lock().advance_claims(peer, &wake, &acknowledged);
 
     let mut backoff = CLAIM_BACKOFF;
     let mut acknowledged = Vec::new();

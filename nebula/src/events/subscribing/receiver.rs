@@ -29,7 +29,6 @@ use crate::contract::wire_keys::{
 };
 use crate::events::contract::{BatchReply, EventReceiver};
 use crate::events::event::SharedEvent;
-use crate::events::imports::logic::opaque_event::OpaqueEvent;
 use crate::events::imports::logic::positions::ImportPosition;
 use crate::events::outcomes::missed::{Missed, MissedReason};
 use crate::events::publishing::logic::subscribing_nodes::EventTypeKeys;
@@ -172,8 +171,8 @@ impl Topic {
     /// Delivers the events of a batch to the subscriptions.
     fn deliver(&self, publisher: &Arc<NodeRef>, state: &PublisherState, ordered: &OrderedBatch) {
         let OrderedBatch { missed, batch, first_new_seq } = ordered;
-        if self.is_opaque() && !self.notify_observers(publisher, ordered) {
-            return;
+        if self.is_opaque() {
+            return self.notify_observers(publisher, ordered);
         }
 
         let head = &batch.head;
@@ -189,7 +188,7 @@ impl Topic {
         if is_imported || missed > 0 || head.lost > 0 {
             let losses = &mut *state.losses.lock();
             let mut position = self.import_position.lock();
-            missed = position.count_missed((&frames, positions), (missed, head.lost), losses);
+            missed = position.count_missed(&frames, positions, missed, head.lost, losses);
         }
 
         for (count, reason) in [(missed, gap_reason), (head.lost, MissedReason::SlowConnection)] {
@@ -248,10 +247,6 @@ impl Topic {
             (has_same_key_type && (!frame.key.is_empty() || !self.has_keys)).then_some(frame.key)
         };
 
-        // An opaque topic does not forward retained events, because a newer event with the same key
-        // may already have been forwarded.
-        let from = batch.head.opened.filter(|_| self.is_opaque()).map_or(from, |at| at.max(from));
-
         let subscribers = self.subscribers.read();
         let wants = |frame: &EventFrame<'b>| {
             frame.seq >= from && sent_key(frame).is_none_or(|key| subscribers.wants(key))
@@ -263,20 +258,17 @@ impl Topic {
         frames.retain(|frame| frame.origin.is_none() || self.import_position.lock().is_new(frame));
 
         let decode = |frame: EventFrame<'b>| {
-            let event = if self.is_opaque() {
-                OpaqueEvent::read(&frame, batch.head.run)
-            } else {
-                let decoded = (self.decode)(frame.body, frame.format, &self.dropped_fields);
-                let log_failure = |error: &String| {
-                    tracing::debug!(
-                        target: "nebula::pubsub::transfer",
-                        event = self.info.name,
-                        %error,
-                        "cannot decode event"
-                    );
-                };
-                decoded.inspect_err(log_failure).ok()
+            let decoded = (self.decode)(frame.body, frame.format, &self.dropped_fields);
+            let log_failure = |error: &String| {
+                tracing::debug!(
+                    target: "nebula::pubsub::transfer",
+                    event = self.info.name,
+                    %error,
+                    "cannot decode event"
+                );
             };
+            let event = decoded.inspect_err(log_failure).ok();
+
             let key = match sent_key(&frame) {
                 Some(key) => Some(Cow::Borrowed(key)),
                 None => {

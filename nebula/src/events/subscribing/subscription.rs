@@ -12,7 +12,7 @@ use std::task::{Context, Poll, ready};
 use futures_util::Stream;
 
 use super::logic::buffer::BufferedEvent;
-use super::subscribe::SubscriptionGuard;
+use super::register::SubscriptionGuard;
 use crate::call::reply::NodeRef;
 use crate::contract::context::trace::TraceContext;
 use crate::events::event::Event;

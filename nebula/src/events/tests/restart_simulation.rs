@@ -335,7 +335,7 @@ impl World {
         }
         workers.finished(worker, matches!(&answer, Ok(reply) if *reply != HandleReply::Busy));
         let queue = &mut outbox.groups.get_mut(GROUP).unwrap().queue;
-        queue.on_reply((job, worker), &answer, self.is_idempotent);
+        queue.on_reply(job, worker, &answer, self.is_idempotent);
         self.send(publisher.node);
     }
 

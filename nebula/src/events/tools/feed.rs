@@ -182,7 +182,7 @@ impl Sessions {
             // The markers among the frames report their own losses.
             let markers = frames.iter().filter_map(loss_marker_count);
             let lost = markers.fold(batch.head.lost, u64::saturating_add);
-            let missed = position.count_missed((&frames, positions), (skipped, lost), losses);
+            let missed = position.count_missed(&frames, positions, skipped, lost, losses);
             items.extend(missed_item(missed.saturating_add(batch.head.lost)));
 
             // `is_new` records each imported event, and rejects those that a bridge has replayed.

@@ -97,7 +97,7 @@ impl EventTap {
 }
 
 /// Whether a CBOR key matches `wanted`, which may be a literal string, a pattern or an integer.
-pub(crate) fn key_matches(key: &[u8], wanted: &str) -> bool {
+fn key_matches(key: &[u8], wanted: &str) -> bool {
     if let Ok(key) = codec::decode::<String>(key, Format::Cbor) {
         return key == wanted
             || wanted.parse::<Pattern>().is_ok_and(|pattern| pattern.matches(&key));

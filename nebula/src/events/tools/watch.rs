@@ -10,7 +10,6 @@ use std::time::{Duration, SystemTime};
 
 use futures_util::{FutureExt as _, StreamExt as _};
 use macula::trust::access::Permission;
-use nebula_codec::Format;
 use nebula_util::discard::Discard as _;
 use serde_json::Value;
 use tokio::sync::mpsc;
@@ -18,10 +17,9 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use super::json::json;
-use super::tap::{events_of, key_matches};
+use super::tap::events_of;
 use crate::call::error::CallError;
 use crate::call::reply::NodeRef;
-use crate::contract::codec;
 use crate::diagnostics::contract::NodeDiagnosticsClient;
 use crate::events::subscribing::announce::PUBLISHER;
 use crate::node::Node;
@@ -51,14 +49,6 @@ pub struct WatchedEvent {
     pub published: Option<SystemTime>,
     /// Number of this publisher's preceding events that were dropped because the reader lagged.
     pub missed: u64,
-}
-
-impl WatchedEvent {
-    /// Whether the key equals this string or number, or matches this
-    /// [pattern](crate::pubsub::Pattern).
-    pub fn has_key(&self, wanted: &str) -> bool {
-        codec::encode(&self.key, Format::Cbor).is_ok_and(|key| key_matches(&key, wanted))
-    }
 }
 
 /// Copies of the events of one type: see [`ClusterHandle::watch_events`](crate::nodes::ClusterHandle::watch_events).
@@ -96,6 +86,7 @@ impl ClusterHandle<'_> {
     /// each key if the type [retains](crate::pubsub::EventInfo::keep_last) them.
     ///
     /// If several nodes have published under a key, each sends its last event, in any order.
+    #[cfg(feature = "testing")]
     pub fn watch_last_events(self, name: impl Into<String>) -> EventWatch {
         let wanted = WantedEvents { name: name.into(), key: None, replays_retained: true };
         EventWatch::new(self.0, wanted)

@@ -122,6 +122,14 @@ fn key_type_fingerprint(type_key: u64, field: &str) -> u64 {
     fnv1a(type_key, field.as_bytes())
 }
 
+/// How an event enters the queues.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Queueing {
+    /// No queue may drop older events to make room.
+    pub(crate) waits_for_capacity: bool,
+    pub(crate) needs_receipts: bool,
+}
+
 /// Why an event was not published yet.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum NotPublished {
@@ -199,8 +207,7 @@ impl Topic {
         self.newest_event_times.lock().next(key, now.map_or(1, |now| now.as_nanos() as u64))
     }
 
-    /// Publishes an event to the local subscribers and the peer queues. With `waits_for_capacity`,
-    /// no queue may drop events to make room.
+    /// Publishes an event to the local subscribers and the peer queues.
     ///
     /// `outgoing` has the encodings for other nodes, and `event` is the value that the local
     /// subscriptions share. The caller prepares both without a lock, from the cached flags, so a
@@ -214,8 +221,7 @@ impl Topic {
         outgoing: &OutgoingEvent,
         event: Option<&SharedEvent>,
         trace: Option<TraceContext>,
-        waits_for_capacity: bool,
-        needs_receipts: bool,
+        queueing: Queueing,
     ) -> Result<PublishSummary, NotPublished> {
         let mut deferred = DeferredWork::default();
         // Held to the end, so that all subscribers see the same order.
@@ -230,14 +236,14 @@ impl Topic {
         }
 
         let key = &outgoing.key;
-        if !outbox.has_capacity(outgoing, waits_for_capacity)
+        if !outbox.has_capacity(outgoing, queueing.waits_for_capacity)
             || (subscribers.is_blocked(self.this_node.id) && subscribers.wants(key))
         {
             return Err(NotPublished::QueueFull);
         }
 
         let is_admitted = false;
-        let mut queued = outbox.enqueue(outgoing, needs_receipts, is_admitted);
+        let mut queued = outbox.enqueue(outgoing, queueing.needs_receipts, is_admitted);
         self.timeline.on_publish(queued.seq);
         // Only the history that hubs get needs a time, so other topics skip this clock read.
         let at = if self.info.to_leaves { self.node_started_at.elapsed().as_millis() } else { 0 };

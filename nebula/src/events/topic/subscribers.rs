@@ -94,7 +94,7 @@ pub(crate) struct LocalSubscription {
     /// The node whose events are excluded.
     pub(crate) excluded_node: Option<NodeId>,
     /// A callback that gets whole batches of undecoded events. If it is set, no event is buffered.
-    pub(crate) observer: Option<Observer>,
+    observer: Option<Observer>,
     state: Mutex<SubscriptionState>,
 }
 
@@ -126,6 +126,11 @@ impl LocalSubscription {
             is_closed: false,
         });
         Self { key_selection, is_lossless, excluded_node, observer: None, state }
+    }
+
+    /// A subscription whose callback gets whole batches, so that its buffer stays unused.
+    pub(crate) fn with_observer(observer: Observer) -> Self {
+        Self { observer: Some(observer), ..Self::new(KeySelection::default(), false, None, 1) }
     }
 
     /// Buffers the events that are not excluded. Returns whether any event was buffered.

@@ -142,7 +142,7 @@ async fn hidden_node_calls_services_and_watches_events_without_a_trace() {
     let read = async {
         let event = said.next().await.unwrap();
         assert_eq!((&*event.publisher, &event.key), ("server", &json!("lobby")));
-        assert!(event.value["room"] == "lobby" && event.has_key("lobby") && event.missed == 0);
+        assert!(event.value["room"] == "lobby" && event.missed == 0);
         let event = ticks.next().await.unwrap();
         assert!(event.key.is_null() && event.value.is_u64(), "{event:?}");
     };

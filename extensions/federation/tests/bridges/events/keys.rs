@@ -1,8 +1,7 @@
 //! The keys of imported events, as gateways and taps see them.
 
 use nebula::event;
-use nebula::extend::events::{EventFeed, FeedItem, event_feed};
-use nebula::extend::events::{OpaqueEvent, OpaqueEvents};
+use nebula::extend::events::{Delivery, EventFeed, FeedItem, OpaqueEvents, event_feed};
 use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 
@@ -41,17 +40,23 @@ async fn imported_event_keeps_a_key_that_is_not_a_string() {
 
     let mut feed = event_feed(&till, "Paid");
     let mut tap = till.cluster().watch_events("Paid", Some("7"));
-    let mut subscription = OpaqueEvents::new(&till, "Paid").unwrap().subscribe(8).await.unwrap();
+    let observed = OpaqueEvents::new(&world.start("hq", "observer").await, "Paid").unwrap();
+    let (sender, mut batches) = tokio::sync::mpsc::unbounded_channel();
+    let _observer = observed.observe(move |batch| drop(sender.send(batch.clone()))).await.unwrap();
     assert_eq!(keys(&mut feed).await, ["-1", "0"]);
     pay(7).await;
     assert_eq!(keys(&mut feed).await, ["7"]);
     assert_eq!(timeout(SECOND, tap.next()).await.unwrap().unwrap().key, 7);
 
     // Subscribers compare the bytes of keys, so they get no annotation.
-    let plain = OpaqueEvent::clone(&subscription.next().await.unwrap().unwrap());
+    let mut subscription = till.subscribe::<Paid>().key(7).await.unwrap();
+    assert_eq!(timeout(SECOND, subscription.next()).await.unwrap().unwrap().unwrap().order, 7);
+    let events = std::iter::from_fn(|| batches.try_recv().ok()).flat_map(|batch| batch.events);
+    let plain = events.last().unwrap().without_annotation();
     assert_eq!(serde_json::to_value(&plain).unwrap()["key"], serde_json::json!([14]));
 
     // A gateway retains one event per key, so a key without an annotation must stay distinct.
-    OpaqueEvents::new(shop.inner(), "Paid").unwrap().publish(plain).await.unwrap();
+    let imported = OpaqueEvents::new(shop.inner(), "Paid").unwrap();
+    imported.republish(&plain, Delivery::New, SECOND).await.unwrap();
     assert_eq!(keys(&mut feed).await, ["[14]"]);
 }

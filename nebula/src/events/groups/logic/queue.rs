@@ -98,6 +98,15 @@ const MAX_IN_FLIGHT: usize = 1024;
 /// The maximum total size of in-flight events, in bytes. A single event may exceed it.
 const MAX_IN_FLIGHT_BYTES: usize = 64 << 20;
 
+/// Which waiting events [`JobQueue::take_backlog`] removes.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum Backlog {
+    /// Those whose receipt is not awaited.
+    Unawaited,
+    /// All, which makes the outcome of the awaited ones unknown.
+    All,
+}
+
 impl JobQueue {
     /// Whether an event of this length fits without dropping others.
     pub(crate) fn has_capacity(&self, length: usize) -> bool {
@@ -204,9 +213,9 @@ impl JobQueue {
         withdrawn
     }
 
-    /// Removes the events that no worker has. Those whose receipts are awaited stay unless `all`
-    /// is set, which makes their outcome unknown.
-    pub(crate) fn take_backlog(&mut self, all: bool) -> VecDeque<EncodedEvent> {
+    /// Removes the events that no worker has.
+    pub(crate) fn take_backlog(&mut self, which: Backlog) -> VecDeque<EncodedEvent> {
+        let all = which == Backlog::All;
         let stays =
             |job: &GroupJob| !all && job.receipt.as_ref().is_some_and(ReceiptSender::is_awaited);
         let mut taken: VecDeque<_>;
@@ -289,7 +298,8 @@ impl JobQueue {
     /// Settles a job in flight by its worker's reply, or requeues it.
     pub(crate) fn on_reply(
         &mut self,
-        (mut job, worker): (GroupJob, WorkerId),
+        mut job: GroupJob,
+        worker: WorkerId,
         reply: &WorkerReply,
         is_idempotent: bool,
     ) {
@@ -416,7 +426,7 @@ mod tests {
     fn fail_to_decode_next(queue: &mut JobQueue, workers: &mut WorkerBalancer) -> WorkerId {
         let (job, worker) = queue.next(workers).unwrap();
         workers.finished(worker, true);
-        queue.on_reply((job, worker), &Ok(HandleReply::Unreadable(UNREADABLE.into())), false);
+        queue.on_reply(job, worker, &Ok(HandleReply::Unreadable(UNREADABLE.into())), false);
         worker
     }
 
@@ -529,8 +539,8 @@ mod tests {
 
     fn lose_worker(queue: &mut JobQueue, workers: &mut WorkerBalancer, is_idempotent: bool) {
         let lost = DispatchFailure::MayHaveRun { timed_out: false, error: String::new() };
-        let sent = queue.next(workers).unwrap();
-        queue.on_reply(sent, &Err(lost), is_idempotent);
+        let (job, worker) = queue.next(workers).unwrap();
+        queue.on_reply(job, worker, &Err(lost), is_idempotent);
     }
 
     #[tokio::test]

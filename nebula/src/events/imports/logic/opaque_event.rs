@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::imported_keys;
 use crate::call::reply::NodeRef;
 use crate::events::error::PublishError;
-use crate::events::event::{Event, EventInfo, NoKey, SharedEvent};
+use crate::events::event::{Event, EventInfo, NoKey};
 use crate::events::wire::batch::MAX_EVENT_BYTES;
 use crate::events::wire::frames::{EncodedEvent, EventFrame};
 use crate::events::wire::key_bytes::MAX_KEY_BYTES;
@@ -48,11 +48,6 @@ impl OpaqueEvent {
     pub fn without_annotation(&self) -> Self {
         let key = imported_keys::split(&self.key).map_or_else(|| self.key.clone(), |(key, _)| key);
         Self { key, ..self.clone() }
-    }
-
-    /// Like `from_frame`, for a local subscription, which must not see the key's annotation.
-    pub(crate) fn read(frame: &EventFrame<'_>, run: u64) -> Option<SharedEvent> {
-        Self::from_frame(frame, run).map(|event| Arc::new(event.without_annotation()) as _)
     }
 
     /// Copies the event out of a received frame. Returns `None` unless it is in CBOR, because

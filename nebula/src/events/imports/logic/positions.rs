@@ -106,8 +106,10 @@ impl ImportPosition {
     /// loss that the batch's header declares, which the caller reports separately.
     pub(crate) fn count_missed(
         &mut self,
-        (frames, positions): (&[EventFrame<'_>], Option<&[u8]>),
-        (mut skipped, lost): (u64, u64),
+        frames: &[EventFrame<'_>],
+        positions: Option<&[u8]>,
+        mut skipped: u64,
+        lost: u64,
         sender: &mut SenderLosses,
     ) -> u64 {
         // Another bridge may have delivered what this one has skipped, so only positions can tell.
@@ -258,7 +260,7 @@ mod tests {
         let mut position = ImportPosition::default();
         let mut sender = SenderLosses::default();
         let mut count = |frames: &[_], positions, lost| {
-            position.count_missed((frames, positions), (0, lost), &mut sender)
+            position.count_missed(frames, positions, 0, lost, &mut sender)
         };
         let positions = encode("hq", &[(1, 6), (2, 4)]);
         assert_eq!(count(&[event(1, 1), event(2, 1)], None, 0), 0);
@@ -272,12 +274,12 @@ mod tests {
         let after_gap_of_ten = |cluster, next| {
             let mut position = ImportPosition::default();
             let mut bridge = SenderLosses::default();
-            position.count_missed((&[], Some(&encode("hq", &[(1, 1)]))), (0, 0), &mut bridge);
+            position.count_missed(&[], Some(&encode("hq", &[(1, 1)])), 0, 0, &mut bridge);
             let of_sibling = Vec::from_iter((1..=7).map(|seq| event(1, seq)));
-            position.count_missed((&of_sibling, None), (0, 0), &mut SenderLosses::default());
+            position.count_missed(&of_sibling, None, 0, 0, &mut SenderLosses::default());
 
             let positions = encode(cluster, &[(1, next)]);
-            position.count_missed((&[], Some(&positions)), (10, 0), &mut bridge)
+            position.count_missed(&[], Some(&positions), 10, 0, &mut bridge)
         };
         assert_eq!(after_gap_of_ten("hq", 8), 0);
         assert_eq!(after_gap_of_ten("hq", 11), 3);

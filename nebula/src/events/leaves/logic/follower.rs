@@ -183,7 +183,8 @@ impl Follower {
     pub(crate) fn accept_retained(
         &mut self,
         key: &Bytes,
-        (time, publisher): (u64, NodeId),
+        time: u64,
+        publisher: NodeId,
         now: Instant,
     ) -> bool {
         let is_stale = self.newest.get(key).is_some_and(|(_, (newest, from, at))| {
@@ -299,9 +300,9 @@ mod tests {
     fn older_retained_event_of_another_publisher_is_skipped_for_a_while() {
         let (mut follower, at) = following();
         let key = Bytes::from_static(b"tea");
-        let mut accept = |event, now: Instant| follower.accept_retained(&key, event, now);
+        let mut accept = |time, from, now: Instant| follower.accept_retained(&key, time, from, now);
         let now = at(0).monotonic;
-        assert!(accept((20, HUB), now) && !accept((10, OTHER), now));
-        assert!(accept((15, HUB), now) && accept((10, OTHER), now + MAX_AGE));
+        assert!(accept(20, HUB, now) && !accept(10, OTHER, now));
+        assert!(accept(15, HUB, now) && accept(10, OTHER, now + MAX_AGE));
     }
 }

@@ -8,6 +8,7 @@ use macula::identity::Cookie;
 use macula::rpc::admission::Gate;
 use macula::rpc::{self, DeadlineBudget, Handler, HandlerFuture, Request};
 use macula::{Mesh, Settings};
+use nebula::extend::events::{ObserverGuard, OpaqueEvent, OpaqueEvents};
 use nebula::plugin::{Host, Plugin};
 use nebula::prelude::*;
 use nebula::stream::{self, StreamExt as _};
@@ -161,6 +162,18 @@ impl World {
         let web = cluster.node("web").start().await;
         web.wait_for_services(["Shop"], MINUTE).await.unwrap();
         Self { cluster, shop: ShopClient::new(&web), db, web, store, nodes: Vec::new() }
+    }
+
+    /// Publishes `Sold(1)` on `db`, and returns it as `events` observes it.
+    pub(crate) async fn observe_sale(&self, events: &OpaqueEvents) -> (OpaqueEvent, ObserverGuard) {
+        let (sender, mut batches) = tokio::sync::mpsc::unbounded_channel();
+        let guard = events.observe(move |batch| drop(sender.send(batch.clone()))).await.unwrap();
+        self.db.publish(Sold(1)).await.unwrap();
+        loop {
+            if let Some(event) = batches.recv().await.unwrap().events.pop() {
+                return (event, guard);
+            }
+        }
     }
 
     /// Checks that the nodes are idle and can shut down, and that no port or task outlives them.

@@ -25,6 +25,15 @@ pub enum Delivery {
     Retained,
 }
 
+/// Where a republished event comes from, and who gets it.
+pub(crate) struct Imported<'a> {
+    pub(crate) origin: Origin,
+    pub(crate) cluster: Option<&'a str>,
+    pub(crate) delivery: Delivery,
+    /// Whether the event replaces the retained one of its key.
+    pub(crate) retains: bool,
+}
+
 impl Outbox {
     /// Whether an imported event of this length [has to wait](pacing) for a receiver.
     pub(crate) fn must_delay_import(
@@ -56,16 +65,15 @@ impl Outbox {
         pacing::must_wait(peers.chain(groups), admission.may_wait)
     }
 
-    /// Like [`enqueue`](Self::enqueue), for an event with an origin. With `retains`, it replaces
-    /// the retained event of its key. Only feeds and taps get `annotated_key`. Returns how many
-    /// older events were dropped.
+    /// Like [`enqueue`](Self::enqueue), for an event with an origin. Only feeds and taps get
+    /// `annotated_key`. Returns how many older events were dropped.
     pub(crate) fn republish(
         &mut self,
         event: &EncodedEvent,
         annotated_key: &[u8],
-        (origin, cluster, delivery): (Origin, Option<&str>, Delivery),
-        retains: bool,
+        import: Imported<'_>,
     ) -> u64 {
+        let Imported { origin, cluster, delivery, retains } = import;
         let seq = self.next_seq;
         self.next_seq += 1;
         let mut dropped = 0;

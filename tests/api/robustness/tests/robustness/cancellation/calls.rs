@@ -99,10 +99,11 @@ pub(super) fn rows() -> Vec<Case> {
             importer.shutdown().await.unwrap();
             exporter.shutdown().await.unwrap();
         }),
-        row("StoredCall::make StoredCall::make_with_headers", async |w, cut| {
+        row("StoredCall::make make_with_headers", async |w, cut| {
             let call = StoredCall::try_from(w.shop.work(1000)).unwrap();
             cancels(w, &cut, call.make(&w.web, MINUTE)).await;
-            cancels(w, &cut, call.make_with_headers(&w.web, MINUTE, &[])).await;
+            cancels(w, &cut, nebula::extend::jobs::make_with_headers(&w.web, &call, MINUTE, &[]))
+                .await;
         }),
         row("Cast", async |w, cut| {
             w.shop.work(50).cast().max_in_flight(1).await.unwrap();
@@ -220,7 +221,7 @@ pub(super) fn rows() -> Vec<Case> {
             "ClusterHandle::report ClusterHandle::route_view ClusterHandle::history \
              ClusterHandle::forget ClusterHandle::figures ClusterHandle::objects \
              ClusterHandle::describe ClusterHandle::describe_event ClusterHandle::samples \
-             ClusterHandle::roster",
+             roster",
             async |w, cut| {
                 let (cluster, db) = (w.web.cluster(), w.db.id());
                 cancels(w, &cut, cluster.route_view(db, "Shop", "work", None)).await;

@@ -1,8 +1,8 @@
 //! Events and shared state.
 
 use futures_util::FutureExt as _;
-use nebula::extend::events::Delivery;
-use nebula::extend::events::OpaqueEvents;
+use nebula::extend::bridging::Endpoint;
+use nebula::extend::events::{Delivery, OpaqueEvents};
 use nebula::shared::{Counter, Key, Map, Presence, Register, Set};
 use tokio::time::sleep;
 
@@ -20,6 +20,11 @@ async fn assert_unsubscribed(w: &World) {
 
 pub(super) fn rows() -> Vec<Case> {
     vec![
+        row("Endpoint::probe Endpoint::drain_with", async |w, cut| {
+            let (web, db) = (Endpoint::new(&w.web), Endpoint::new(&w.db));
+            cut.run(web.probe(w.db.id())).await;
+            assert!(cut.next(async || web.drain_with(&db, SECOND).await).await);
+        }),
         row("Subscribe", async |w, cut| {
             w.db.publish(Sold(0)).await.unwrap();
             cut.run(w.web.subscribe::<Sold>().lossless()).await;
@@ -28,11 +33,10 @@ pub(super) fn rows() -> Vec<Case> {
             w.db.publish(Sold(1)).await.unwrap();
             assert_eq!(sold.next().await.unwrap().unwrap().0, 1);
         }),
-        row("OpaqueEvents::subscribe OpaqueEvents::observe", async |w, cut| {
+        row("OpaqueEvents::observe", async |w, cut| {
             w.db.publish(Sold(0)).await.unwrap();
             let events = OpaqueEvents::new(&w.web, "Sold").unwrap();
             cut.run(events.observe(|_| {})).await;
-            cut.run(events.subscribe(1)).await;
             assert_unsubscribed(w).await;
         }),
         row("Subscribe", async |w, cut| {
@@ -72,17 +76,14 @@ pub(super) fn rows() -> Vec<Case> {
             },
         ),
         row(
-            "OpaqueEvents::start_publishing OpaqueEvents::publish OpaqueEvents::republish \
+            "OpaqueEvents::start_publishing OpaqueEvents::republish \
              OpaqueEvents::delivered OpaqueEvents::evicted_keys OpaqueEvents::ask_workers \
              OpaqueEvents::replay",
             async |w, cut| {
                 let events = OpaqueEvents::new(&w.web, "Sold").unwrap();
-                let mut opaque = events.subscribe(8).await.unwrap();
-                w.db.publish(Sold(1)).await.unwrap();
-                let mut event = (*opaque.next().await.unwrap().unwrap()).clone();
+                let (mut event, _observer) = w.observe_sale(&events).await;
                 let mut sold = w.db.subscribe::<Sold>().await.unwrap();
                 cut.run(events.start_publishing()).await;
-                cut.next(async || events.publish(event.clone()).await).await.unwrap();
                 event.run += 1;
                 cut.next(async || events.republish(&event, Delivery::New, SECOND).await)
                     .await
@@ -93,9 +94,7 @@ pub(super) fn rows() -> Vec<Case> {
                 let replies = cut.next(async || events.ask_workers("books", &[1]).await).await;
                 assert_eq!(Vec::from_iter(replies.is_idempotent.into_values()), [Some(false)]);
                 cut.next(async || events.replay("books", &event, SECOND).await).await.unwrap();
-                for _ in 0..2 {
-                    assert_eq!(sold.next().await.unwrap().unwrap().0, 1);
-                }
+                assert_eq!(sold.next().await.unwrap().unwrap().0, 1);
                 assert!(sold.next().now_or_never().is_none());
             },
         ),

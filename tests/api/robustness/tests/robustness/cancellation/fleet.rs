@@ -13,32 +13,28 @@ struct Price;
 
 pub(super) fn rows() -> Vec<Case> {
     vec![
-        row(
-            "RawCall::describe RawCall::leaf_targets ClusterHandle::leaf_certificates",
-            async |w, cut| {
-                let (hub, leaf) = w.fleet(w.builder(1)).await.unwrap();
-                let call = || w.web.call_raw("Till", "print", serde_json::Value::Null).leaves();
-                assert_eq!(
-                    cut.next(async || nebula::extend::inspect::leaf_targets(&call()).await)
-                        .await
-                        .nodes[0]
-                        .id,
-                    leaf.id()
-                );
-                assert_eq!(
-                    cut.next(async || nebula::extend::inspect::describe(call()).await)
-                        .await
-                        .unwrap()
-                        .methods[0]
-                        .name,
-                    "print"
-                );
-                let holders = cut.next(async || {
-                    nebula::extend::inspect::leaf_certificates(&w.web, hub.id(), "till").await
-                });
-                assert_eq!(holders.await.unwrap(), []);
-            },
-        ),
+        row("describe leaf_targets leaf_certificates", async |w, cut| {
+            let (hub, leaf) = w.fleet(w.builder(1)).await.unwrap();
+            let call = || w.web.call_raw("Till", "print", serde_json::Value::Null).leaves();
+            assert_eq!(
+                cut.next(async || nebula::extend::inspect::leaf_targets(&call()).await).await.nodes
+                    [0]
+                .id,
+                leaf.id()
+            );
+            assert_eq!(
+                cut.next(async || nebula::extend::inspect::describe(call()).await)
+                    .await
+                    .unwrap()
+                    .methods[0]
+                    .name,
+                "print"
+            );
+            let holders = cut.next(async || {
+                nebula::extend::inspect::leaf_certificates(&w.web, hub.id(), "till").await
+            });
+            assert_eq!(holders.await.unwrap(), []);
+        }),
         row("ClusterHandle::leaf_subscribers", async |w, cut| {
             let (_hub, leaf) = w.fleet(w.builder(1)).await.unwrap();
             let _prices = leaf.subscribe::<Price>().await.unwrap();

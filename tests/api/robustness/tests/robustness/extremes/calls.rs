@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use futures_util::{StreamExt as _, stream};
 use nebula::Share;
 use nebula::call::{StoredCall, rolling_upload, scatter_each};
+use nebula::extend::bridging::Endpoint;
 use nebula::extend::events::Delivery;
 use nebula::extend::events::OpaqueEvents;
 use nebula::prelude::*;
@@ -63,11 +64,12 @@ pub(super) fn rows() -> Vec<Case> {
             Ok(w.web.call_raw("Shop", "work", json!([1])).timeout(x.time()).await.map(drop)?)
         }),
         row(
-            "StoredCall::with_default_timeout StoredCall::make StoredCall::make_with_headers",
+            "StoredCall::with_default_timeout StoredCall::make make_with_headers",
             TIMES_OUT,
             async |w, x| {
                 let call = StoredCall::try_from(w.shop.work(1))?.with_default_timeout(x.time());
-                let (result, _) = call.make_with_headers(&w.web, x.time(), &[]).await;
+                let (result, _) =
+                    nebula::extend::jobs::make_with_headers(&w.web, &call, x.time(), &[]).await;
                 assert_eq!(result.is_ok(), x == Extreme::Max);
                 Ok(call.make(&w.web, x.time()).await?)
             },
@@ -169,31 +171,28 @@ pub(super) fn rows() -> Vec<Case> {
             let _sold = w.web.subscribe::<Sold>().await?;
             Ok(w.db.publish(Sold(1)).wait().acknowledged().timeout(x.time()).await.map(drop)?)
         }),
+        row("Endpoint::drain_with", [WORKS; 2], async |w, x| {
+            Endpoint::new(&w.web).drain_with(&Endpoint::new(&w.db), x.time()).await;
+            Ok(())
+        }),
         row("Publish::at_least", [WORKS, "subscri"], async |w, x| {
             Ok(w.db.publish(Sold(1)).at_least(x.size()).await.map(drop)?)
         }),
-        row(
-            "OpaqueEvents::subscribe OpaqueEvents::republish OpaqueEvents::replay \
-             OpaqueEvents::report_missed",
-            [WORKS; 2],
-            async |w, x| {
-                let events = OpaqueEvents::new(&w.web, "Sold")?;
-                let mut opaque = events.subscribe(x.size()).await?;
-                w.db.publish(Sold(1)).await?;
-                let mut event = (*opaque.next().await.unwrap()?).clone();
-                event.run += 1;
-                let mut sold = w.db.subscribe::<Sold>().await?;
-                events.republish(&event, Delivery::New, x.time()).await?;
-                assert_eq!(sold.next().await.unwrap()?.0, 1);
-                events.replay("books", &event, x.time()).await?;
-                events.report_missed(x.u64());
-                events.report_missed(x.u64());
-                event.number += 1;
-                events.republish(&event, Delivery::New, x.time()).await?;
-                while sold.next().await.unwrap().is_err() {}
-                Ok(())
-            },
-        ),
+        row("OpaqueEvents::republish OpaqueEvents::replay", [WORKS; 2], async |w, x| {
+            let events = OpaqueEvents::new(&w.web, "Sold")?;
+            let (mut event, _observer) = w.observe_sale(&events).await;
+            event.run += 1;
+            let mut sold = w.db.subscribe::<Sold>().await?;
+            events.republish(&event, Delivery::New, x.time()).await?;
+            assert_eq!(sold.next().await.unwrap()?.0, 1);
+            events.replay("books", &event, x.time()).await?;
+            events.skip_to(event.run, event.number + 1, x.u64());
+            events.skip_to(event.run, event.number + 1, x.u64());
+            event.number += 1;
+            events.republish(&event, Delivery::New, x.time()).await?;
+            while sold.next().await.unwrap().is_err() {}
+            Ok(())
+        }),
         row("ReplicatedWrite::on Tracked::on", [WORKS, "nodes"], async |w, x| {
             let tracked = w.db.shared(Key::<Presence<u64, u64>>::new("online")).track(1, 1)?;
             assert_eq!(tracked.on(x.size()).await.is_ok(), x == Extreme::Zero);
