@@ -61,8 +61,8 @@ impl Route {
         cluster: &'a str,
         method: u64,
     ) -> impl Iterator<Item = &'a Provider> {
-        let trusts_all =
-            self.direction == Direction::Export || !self.trust().requires_certificates();
+        let trusts_all = self.direction == Direction::Export
+            || !self.bridge.outer.trust().requires_certificates();
         let cluster_of = |node| self.bridge.cluster_of(view.node(node)?.record.as_deref()?);
         let is_service = |name: &str| self.services.iter().any(|own| own == name);
         let all = view

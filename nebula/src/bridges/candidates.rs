@@ -20,6 +20,7 @@ use std::sync::Arc;
 
 use macula::Mesh;
 use macula::directory::{NodeRecord, NodeStatus, Provider, ServiceRecord, View};
+use nebula_util::fnv::method_id;
 
 use super::route::BridgeRoute;
 use crate::call::candidates::Candidates;
@@ -32,7 +33,7 @@ use crate::call::providers::provider_cache::{ProviderCache, ProviderKey};
 use crate::call::reply::{Coverage, NodeRef};
 use crate::call::routing::route::Route;
 use crate::contract::info::bridges::{
-    BRIDGE_METHOD, UNRESPONSIVE_MARKER, any_cluster, bridged_method_id, is_bridged_name, method_id,
+    BRIDGE_METHOD, UNRESPONSIVE_MARKER, any_cluster, bridged_method_id, is_bridged_name,
     versions_of, without_wildcard,
 };
 use crate::contract::wire_keys::{CLUSTERS_METADATA, KNOWN_CLUSTERS_METADATA};

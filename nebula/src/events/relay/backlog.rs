@@ -24,7 +24,7 @@ use macula::trust::access::Permission;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::uploads::{self, EVENT_COST};
-use crate::events::groups::logic::queue::Backlog;
+use crate::events::groups::logic::queue::Waiting;
 use crate::events::groups::sender::dispatch_to_workers;
 use crate::events::leaves::replicate::other_hubs;
 use crate::events::leaves::upkeep::{KnownGroups, Receivers};
@@ -122,7 +122,7 @@ pub(crate) async fn pass_to_hubs(node: &Node) -> usize {
         return 0;
     }
     let pass = async |queue: HandoverQueue<'_>| {
-        let mut events = queue.take(Backlog::Unawaited);
+        let mut events = queue.take(Waiting::Unawaited);
         let unconfirmed = queue.send_to_hubs(&mut events).await;
         queue.put_back(events);
         unconfirmed
@@ -156,7 +156,7 @@ impl<'a> HandoverQueue<'a> {
     }
 
     /// Removes events that no worker has.
-    fn take(&self, which: Backlog) -> VecDeque<EncodedEvent> {
+    fn take(&self, which: Waiting) -> VecDeque<EncodedEvent> {
         let mut outbox = self.topic.outbox.lock();
         outbox
             .groups
@@ -183,18 +183,18 @@ impl<'a> HandoverQueue<'a> {
 
     /// Gives all events to other hubs or to their leaves. Returns how many are lost, or may be.
     async fn pass_on(self) -> usize {
-        let mut events = self.take(Backlog::All);
+        let mut events = self.take(Waiting::All);
         // Events in flight return to the queue if their worker rejects them.
         let deadline = Instant::now() + REJECTION_TIME;
         while !self.is_idle() && Instant::now() < deadline {
             sleep(REJECTION_TIME / 20).await;
-            events.extend(self.take(Backlog::All));
+            events.extend(self.take(Waiting::All));
         }
 
         // Events still in flight are not lost if their calls have arrived, because a handler
         // outlives its call. A call to a partitioned worker may never have arrived.
         let have_calls_arrived = self.is_idle() || self.reaches_all_workers().await;
-        events.extend(self.take(Backlog::All));
+        events.extend(self.take(Waiting::All));
 
         let mut lost = self.send_to_hubs(&mut events).await;
 
@@ -218,7 +218,7 @@ impl<'a> HandoverQueue<'a> {
 
         // The rest returns to the queue, where the shutdown reports it as unsent.
         let rest =
-            VecDeque::from_iter(by_leaf.into_values().flatten().chain(self.take(Backlog::All)));
+            VecDeque::from_iter(by_leaf.into_values().flatten().chain(self.take(Waiting::All)));
         lost += rest.len();
         self.put_back(rest);
         lost

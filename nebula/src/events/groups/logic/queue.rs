@@ -100,7 +100,7 @@ const MAX_IN_FLIGHT_BYTES: usize = 64 << 20;
 
 /// Which waiting events [`JobQueue::take_backlog`] removes.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum Backlog {
+pub(crate) enum Waiting {
     /// Those whose receipt is not awaited.
     Unawaited,
     /// All, which makes the outcome of the awaited ones unknown.
@@ -214,8 +214,8 @@ impl JobQueue {
     }
 
     /// Removes the events that no worker has.
-    pub(crate) fn take_backlog(&mut self, which: Backlog) -> VecDeque<EncodedEvent> {
-        let all = which == Backlog::All;
+    pub(crate) fn take_backlog(&mut self, which: Waiting) -> VecDeque<EncodedEvent> {
+        let all = which == Waiting::All;
         let stays =
             |job: &GroupJob| !all && job.receipt.as_ref().is_some_and(ReceiptSender::is_awaited);
         let mut taken: VecDeque<_>;

@@ -182,7 +182,7 @@ pub(super) fn rows() -> Vec<Case> {
             },
         ),
         row(
-            "Mesh::revoke Certificate::is_due_for_renewal Certificate::expiring_in_chain",
+            "Mesh::revoke Trust::revoke Certificate::is_due_for_renewal Certificate::expiring_in_chain",
             [WORKS, "expire"],
             async |w, x| {
                 let certs = tempfile::tempdir()?;
@@ -192,7 +192,7 @@ pub(super) fn rows() -> Vec<Case> {
                 let certificate = admin.mesh().certificate(&admin.id()).unwrap();
                 assert_eq!(certificate.is_due_for_renewal(x.date()), x == Extreme::Max);
                 assert_eq!(certificate.expiring_in_chain(x.date()).is_empty(), x != Extreme::Max);
-                Ok(admin.mesh().revoke("till-7", x.date())?)
+                Ok(nebula::extend::NodeExt::trust(&admin).revoke("till-7", x.date())?)
             },
         ),
         row("Node::wait_for_nodes", [WORKS, "only 2 of"], async |w, x| {
