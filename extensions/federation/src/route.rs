@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use nebula::extend::NodeExt as _;
-use nebula::extend::NodeExt as _;
 use nebula::extend::bridging::{DrainGuard, Forwarder, Target, forwarder, method_id, versions_of};
 use nebula::extend::directory::{Provider, View};
 use nebula::nodes::{NodeId, VersionRequirement};
