@@ -35,7 +35,6 @@
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
-pub(crate) mod denied;
 pub(crate) mod encoding;
 pub(crate) mod facts;
 pub(crate) mod record;

@@ -20,7 +20,7 @@ use super::encoding::{Metadata, deserialize_bounded, deserialize_tags};
 use super::standing::Standings;
 use crate::identity::NodeId;
 use crate::text::is_hidden;
-use crate::wire::optional_fields::optional_fields;
+use crate::util::optional_fields::optional_fields;
 
 /// Maximum size of a signed record in bytes, including its signature.
 pub const MAX_RECORD_BYTES: usize = 64 * 1024;

@@ -18,7 +18,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::attachment::{AttachError, Attachment};
 use crate::incidents::IncidentKind;
-use crate::join::resolve::look_up;
+use crate::join::seeds::resolve::look_up;
 use crate::join::{Seed, Tried};
 use crate::limits::MAX_CONCURRENT_ATTEMPTS;
 use crate::mesh::base::Core;

@@ -14,6 +14,9 @@
 //! Limits: at most 4096 files are read. An address is only a hint, because the node may have exited
 //! since.
 
+pub(crate) mod peers;
+mod program_file;
+
 // The directory must belong to the user and have mode 0700, because any process that gets dialled
 // can try to brute-force the cluster secret.
 
@@ -28,7 +31,7 @@ use std::path::{Path, PathBuf};
 use nebula_util::collect::CollectMap as _;
 use nebula_util::discard::Discard as _;
 
-use super::program_file;
+use self::program_file;
 use crate::disk;
 use crate::identity::file::{create_private_dir, failed, user_id};
 use crate::identity::realm::{DEFAULT_REALM, RealmNameError, check_name};

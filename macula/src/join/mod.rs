@@ -30,26 +30,19 @@
 //! their lost members for a day. After that, the partition no longer heals by itself.
 
 pub(crate) mod attempt;
-#[cfg(feature = "dns")]
-mod dns;
 pub(crate) mod isolation;
 #[cfg(feature = "lan")]
 pub(crate) mod lan;
-pub(crate) mod list;
 pub(crate) mod local;
-pub(crate) mod local_peers;
-mod lookups;
-mod program_file;
 pub(crate) mod provisional;
-pub(crate) mod resolve;
-mod seed;
 pub(crate) mod seed_census;
-#[cfg(test)]
-mod table;
+pub(crate) mod seeds;
 
+pub(crate) use self::seeds::seed::Seed;
+pub use self::seeds::seed::{
+    AddrError, DEFAULT_PORT, SeedError, check_seed, parse_advertise, parse_listen,
+};
 pub use local::{LocalError, local_realms};
-pub(crate) use seed::Seed;
-pub use seed::{AddrError, DEFAULT_PORT, SeedError, check_seed, parse_advertise, parse_listen};
 
 /// Join status: whether a node is part of a cluster, and its failed attempts.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]

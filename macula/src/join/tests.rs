@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout};
 
-use super::table::FakeResolver;
+use super::seeds::table::FakeResolver;
 use crate::builder::MeshBuilder;
 use crate::identity::{Cookie, NodeId};
 use crate::membership::{Member, MembershipInput, MembershipMachine, MembershipOutput};

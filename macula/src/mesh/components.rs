@@ -26,7 +26,7 @@ use super::peers::upkeep::ConnectionSupervisor;
 use super::shutdown::Shutdown;
 use super::trust::TrustEnforcer;
 use crate::identity::SecretKey;
-use crate::join::local_peers::PublishedAddressFiles;
+use crate::join::local::peers::PublishedAddressFiles;
 use crate::rpc::channel::Channel;
 use crate::transport::admission::AdmittedPeer;
 use crate::transport::socket::handshake::SocketConfig;

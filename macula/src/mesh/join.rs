@@ -43,10 +43,10 @@ use crate::incidents::{IncidentCause, IncidentKind};
 use crate::join::attempt::{JoinAttemptResult, JoinRetries, KnownAddrs, KnownMembers};
 #[cfg(feature = "lan")]
 use crate::join::lan::LanDiscovery;
-use crate::join::list::SeedLists;
-use crate::join::local_peers::LocalDiscovery;
+use crate::join::local::peers::LocalDiscovery;
 use crate::join::provisional::MarkedPeers;
-use crate::join::resolve::NameResolver;
+use crate::join::seeds::list::SeedLists;
+use crate::join::seeds::resolve::NameResolver;
 use crate::join::{Seed, SeedError};
 use crate::limits::MAX_CONCURRENT_ATTEMPTS;
 use crate::text::Safe;

@@ -10,11 +10,11 @@ use super::base::reach::{Reach, RelayLimits};
 use crate::identity::SecretKey;
 use crate::identity::realm::DEFAULT_REALM;
 use crate::io::Io;
-use crate::join::resolve::{NameResolver, SystemResolver};
+use crate::join::seeds::resolve::{NameResolver, SystemResolver};
 use crate::limits::Limits;
 use crate::transport::MemoryNetwork;
 use crate::trust::access::MethodAccessFn;
-use crate::trust::sources::TrustSettings;
+use crate::trust::files::sources::TrustSettings;
 
 /// The settings of a node. [`new`](Self::new) returns the defaults.
 ///

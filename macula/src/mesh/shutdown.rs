@@ -24,7 +24,7 @@ use super::base::connections::Connections;
 use super::base::local::LocalNode;
 use super::base::tasks::LAST_PACKETS_TIMEOUT;
 use crate::directory::NodeStatus;
-use crate::join::local_peers::PublishedAddressFiles;
+use crate::join::local::peers::PublishedAddressFiles;
 use crate::membership::MembershipInput;
 use crate::sync::Mutex;
 use crate::wire::Message;

@@ -27,8 +27,8 @@ use crate::io::CallSpawner;
 use crate::join::isolation::Isolation;
 #[cfg(feature = "lan")]
 use crate::join::lan::LanDiscovery;
-use crate::join::list::{SEEDS_VARIABLE, SeedLists};
-use crate::join::local_peers::{LocalDiscovery, LocalRealms, PublishedAddressFiles};
+use crate::join::local::peers::{LocalDiscovery, LocalRealms, PublishedAddressFiles};
+use crate::join::seeds::list::{SEEDS_VARIABLE, SeedLists};
 use crate::membership::{Member, MembershipHandle};
 use crate::mesh::base::Core;
 use crate::mesh::base::local::{CurrentIdentity, LocalNode};

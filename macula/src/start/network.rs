@@ -10,7 +10,7 @@ use crate::error::StartError;
 use crate::identity::NodeId;
 use crate::identity::tls::TlsIdentity;
 use crate::io::{Io, IoThread};
-use crate::join::list::SeedLists;
+use crate::join::seeds::list::SeedLists;
 use crate::mesh::base::reach::routes::RouteTargets;
 use crate::mesh::base::reach::{
     Reach, ReachConfig, default_advertise, default_listen, is_default_advertise_a_guess,

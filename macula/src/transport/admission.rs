@@ -32,8 +32,8 @@ use crate::identity::NodeId;
 use crate::identity::tls::{has_credentials, has_hidden_node, peer_id};
 use crate::limits;
 use crate::trust::CertificateError;
+use crate::trust::certificates::signed::MAX_SIGNED_BYTES;
 use crate::trust::policy::{PeerProofs, Session, TrustPolicy};
-use crate::trust::signed::MAX_SIGNED_BYTES;
 use crate::trust::store::TrustStore;
 use crate::wire::{Hello, Introduction, VERSION, Welcome, WireError, common_version, put_frame};
 

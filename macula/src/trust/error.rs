@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::SystemTime;
 
+use super::certificates::signed::MAX_SIGNED_BYTES;
 use super::revocation::MAX_REVOCATIONS;
-use super::signed::MAX_SIGNED_BYTES;
 use super::{Role, SpiffeIdError, Utc};
 use crate::identity::FileError;
 use crate::text::Safe;

@@ -3,12 +3,13 @@
 use std::sync::{Arc, LazyLock};
 
 use super::access::file::parse as parse_policy;
+use super::certificates::signed::{CertificateRules, Statement};
+use super::certificates::x509::Fields;
+use super::files::revocation_file;
+use super::files::token::{to_text, with_identities};
 use super::policy::TrustPolicy;
 use super::revocation::{Entry, RevocationSet};
-use super::signed::{CertificateRules, Statement};
-use super::token::{to_text, with_identities};
-use super::x509::Fields;
-use super::{SpiffeId, Token, revocation_file, samples};
+use super::{SpiffeId, Token, samples};
 use crate::identity::NodeId;
 
 /// The content of a token. Its key and its CA were made for this sample, and protect nothing.

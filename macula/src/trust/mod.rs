@@ -84,39 +84,28 @@
 
 #[doc(hidden)]
 pub mod access;
-mod authorities;
-mod certificate;
-mod chain_errors;
+pub(crate) mod certificates;
 mod error;
-pub(crate) mod folder;
+pub(crate) mod files;
 #[cfg(feature = "fuzzing")]
 pub(crate) mod fuzz;
-mod identities;
 pub(crate) mod policy;
 pub(crate) mod revocation;
-pub(crate) mod revocation_file;
 #[cfg(any(test, feature = "fuzzing"))]
 mod samples;
-pub(crate) mod signed;
-pub(crate) mod sources;
-mod spiffe;
 mod status;
 pub(crate) mod store;
-mod svid;
 #[cfg(test)]
 mod tests;
-mod time;
-mod token;
-mod x509;
 
+pub use self::certificates::certificate::Certificate;
+pub use self::certificates::spiffe::{Role, SpiffeId, SpiffeIdError};
+#[doc(hidden)]
+pub use self::certificates::time::Utc;
+pub(crate) use self::certificates::time::unix_seconds;
+pub use self::files::token::Token;
 #[doc(inline)]
 pub use access::{PolicyMode, PolicyStatus};
-pub use certificate::Certificate;
 pub use error::{CertificateError, RevokeError, TrustError};
 pub use revocation::Revocation;
-pub use spiffe::{Role, SpiffeId, SpiffeIdError};
 pub use status::TrustStatus;
-#[doc(hidden)]
-pub use time::Utc;
-pub(crate) use time::unix_seconds;
-pub use token::Token;

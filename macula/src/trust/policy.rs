@@ -9,9 +9,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::access::AccessPolicy;
-use super::folder::CertFolder;
+use super::certificates::signed::Statement;
+use super::files::folder::CertFolder;
 use super::revocation::RevocationSet;
-use super::signed::Statement;
 use super::{Certificate, CertificateError};
 use crate::directory::NodeRecord;
 use crate::identity::realm::{self, ConnectionRole};

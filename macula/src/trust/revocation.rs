@@ -22,9 +22,9 @@ use bytes::Bytes;
 use nebula_util::discard::Discard as _;
 use serde::{Deserialize, Serialize};
 
-use super::folder::CertFolder;
-use super::signed::{MAX_SIGNED_BYTES, Statement, Verifier};
-use super::time::system_time;
+use super::certificates::signed::{MAX_SIGNED_BYTES, Statement, Verifier};
+use super::certificates::time::system_time;
+use super::files::folder::CertFolder;
 use super::{Certificate, CertificateError, RevokeError, Role, unix_seconds};
 use crate::text::is_hidden;
 

@@ -1,8 +1,8 @@
 //! A CA, the credential of its admin `ops` for the node id `[1; 32]`, and a revocation by that admin.
 //! They are the samples of format 1, and must never change.
 
-use super::authorities::CaBundle;
-use super::signed::{CertificateRules, Verifier};
+use super::certificates::authorities::CaBundle;
+use super::certificates::signed::{CertificateRules, Verifier};
 
 pub(crate) const CREDENTIAL: &[u8] =
     include_bytes!("../../../tests/stored/samples/formats/trust/credential");

@@ -12,14 +12,13 @@ use std::time::{Duration, SystemTime};
 use proptest::prelude::*;
 use test_support::{TestCa, write_private};
 
-use super::folder::CertFolder;
+use super::certificates::signed::Statement;
+use super::certificates::time::system_time;
+use super::files::folder::CertFolder;
+use super::files::revocation_file;
+use super::files::sources::{TrustSettings, TrustSources};
 use super::revocation::{Entry, MAX_REVOCATIONS, RevocationSet};
-use super::signed::Statement;
-use super::sources::{TrustSettings, TrustSources};
-use super::time::system_time;
-use super::{
-    Certificate, CertificateError, RevokeError, Role, revocation_file, samples, unix_seconds,
-};
+use super::{Certificate, CertificateError, RevokeError, Role, samples, unix_seconds};
 use crate::error::StartError;
 use crate::identity::{CookieError, NodeId};
 
@@ -313,10 +312,11 @@ fn certificates_and_a_cookie_need_the_switch() {
 
 #[test]
 fn required_policy_applies_to_a_node_with_a_token() {
-    let token =
-        super::token::to_text(include_bytes!("../../../tests/stored/samples/formats/trust/token"))
-            .parse()
-            .unwrap();
+    let token = super::files::token::to_text(include_bytes!(
+        "../../../tests/stored/samples/formats/trust/token"
+    ))
+    .parse()
+    .unwrap();
     let settings = TrustSettings { token: Some(token), ..TrustSettings::default() };
     let env = |name: &str| (name == "MACULA_REQUIRE_POLICY").then(|| "1".into());
     let sources = TrustSources::resolve(settings, ("sample", true), None, env).unwrap();

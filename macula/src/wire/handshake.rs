@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 
 use super::WireError;
 use super::frame::FieldReader;
-use super::optional_fields::optional_fields;
 use crate::identity::Member;
+use crate::util::optional_fields::optional_fields;
 
 /// The wire version of this node. A new optional field or kind of message does not change it.
 pub(crate) const VERSION: u16 = 9;

@@ -20,7 +20,6 @@ mod handshake;
 pub(crate) mod headers;
 mod link_message;
 mod message;
-pub(crate) mod optional_fields;
 mod reply_status;
 pub(crate) mod signed_call;
 mod trust_message;

@@ -1,7 +1,7 @@
 //! Maps the errors of dials, admissions and lookups to their public causes.
 
 use crate::incidents::IncidentCause as Cause;
-use crate::join::resolve::SeedLookupError;
+use crate::join::seeds::resolve::SeedLookupError;
 use crate::transport::DialError;
 use crate::transport::admission::AdmissionError;
 use crate::trust::CertificateError;

@@ -23,7 +23,6 @@ use tokio::sync::{Notify, broadcast, watch};
 use tokio::time::Instant;
 
 use super::local::LocalNode;
-use crate::directory::denied::{DeniedServices, filter_record};
 use crate::directory::facts::LoadReportTable;
 use crate::directory::record::SignedRecord;
 use crate::directory::replica::{DirectoryReplica, RecordInsertResult};
@@ -34,6 +33,7 @@ use crate::reports::{MemberChange, MemberEvent};
 use crate::sync::{Mutex, MutexGuard};
 use crate::text::Safe;
 use crate::trust::access::Principal;
+use crate::trust::access::denied::{DeniedServices, filter_record};
 use crate::trust::policy::TrustPolicy;
 use crate::trust::{Certificate, CertificateError};
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::tasks::Tasks;
-use crate::join::local_peers::LocalRealms;
+use crate::join::local::peers::LocalRealms;
 use crate::limits::Limits;
 use crate::membership::{Member, MembershipHandle};
 use crate::reports::ControlTrafficCounters;

@@ -29,7 +29,7 @@ use super::local::LocalNode;
 use crate::directory::NodeRecord;
 use crate::identity::NodeId;
 use crate::join::Seed;
-use crate::join::list::SeedLists;
+use crate::join::seeds::list::SeedLists;
 use crate::membership::Member;
 use crate::sync::Mutex;
 use crate::transport::relay::node_addr::NodeIdPrefix;

@@ -18,7 +18,7 @@ use super::{JoinTarget, JoinTask};
 use crate::join::Tried;
 use crate::join::attempt::KnownMembers;
 use crate::join::isolation::Isolation;
-use crate::join::local_peers::LocalDiscovery;
+use crate::join::local::peers::LocalDiscovery;
 use crate::join::provisional::PROVISIONAL_TIMEOUT;
 use crate::join::seed_census::{PeerMark, SeedCensus};
 use crate::mesh::base::join_status::JoinStage;

@@ -17,7 +17,7 @@ use crate::identity::{Member, NodeId};
 use crate::incidents::IncidentCause;
 use crate::join::Seed;
 use crate::join::attempt::{JoinAttemptResult, KnownAddrs, KnownMembers};
-use crate::join::resolve::{NameResolver, ResolvedSeed, look_up};
+use crate::join::seeds::resolve::{NameResolver, ResolvedSeed, look_up};
 use crate::limits::MAX_SEED_ADDRS;
 use crate::membership::MembershipInput;
 use crate::mesh::base::Core;

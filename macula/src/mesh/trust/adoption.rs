@@ -11,11 +11,11 @@ use bytes::Bytes;
 use super::TrustEnforcer;
 use crate::directory::NodeRecord;
 use crate::trust::access::AccessPolicy;
-use crate::trust::folder::CertFolder;
+use crate::trust::certificates::signed::CertificateRules;
+use crate::trust::files::folder::CertFolder;
+use crate::trust::files::sources::{TrustSources, check_renewal};
 use crate::trust::policy::TrustPolicy;
 use crate::trust::revocation::check_own;
-use crate::trust::signed::CertificateRules;
-use crate::trust::sources::{TrustSources, check_renewal};
 use crate::trust::{CertificateError, TrustError};
 
 type ReadCerts = Result<Option<CertFolder>, TrustError>;

@@ -21,10 +21,10 @@ use crate::mesh::settings::{KeySource, Settings};
 use crate::rpc::Service;
 use crate::text::Safe;
 use crate::trust::access::AccessPolicy;
-use crate::trust::folder::CertFolder;
+use crate::trust::files::folder::CertFolder;
+use crate::trust::files::sources::{TrustSources, absolute};
 use crate::trust::policy::TrustPolicy;
 use crate::trust::revocation::{Entry, RevocationSet};
-use crate::trust::sources::{TrustSources, absolute};
 use crate::trust::store::TrustStore;
 use crate::trust::{CertificateError, RevokeError, Role, TrustError, Utc, unix_seconds};
 

@@ -24,10 +24,11 @@ use crate::identity::NodeId;
 use crate::mesh::Mesh;
 use crate::rpc::channel::Channel;
 use crate::transport::link::PeerLink;
-use crate::trust::folder::CertFolder;
+use crate::trust::files::folder::CertFolder;
+use crate::trust::files::revocation_file;
+use crate::trust::files::sources::TrustSources;
 use crate::trust::revocation::Entry;
-use crate::trust::sources::TrustSources;
-use crate::trust::{Revocation, RevokeError, revocation_file, unix_seconds};
+use crate::trust::{Revocation, RevokeError, unix_seconds};
 use crate::util::log_throttle::{LogSubject, LogTopic};
 use crate::wire::{Message, TrustMessage};
 

@@ -10,7 +10,7 @@ use test_support::TestCa;
 use tokio::time::sleep;
 
 use crate::builder::MeshBuilder;
-use crate::trust::folder::CertFolder;
+use crate::trust::files::folder::CertFolder;
 use crate::trust::policy::TrustPolicy;
 use crate::{IncidentKind, MemoryNetwork};
 

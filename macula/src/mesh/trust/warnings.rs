@@ -13,7 +13,7 @@ use super::TrustEnforcer;
 use crate::incidents::IncidentKind;
 use crate::text::Safe;
 use crate::transport::link::PeerLink;
-use crate::trust::folder::CertFolder;
+use crate::trust::files::folder::CertFolder;
 use crate::trust::{Role, Utc};
 
 const EXPIRY_LOG_INTERVAL: Duration = Duration::from_secs(3600);

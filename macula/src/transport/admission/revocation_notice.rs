@@ -14,9 +14,9 @@ use tokio::time::timeout;
 
 use super::read;
 use crate::identity::tls::{has_credentials, peer_id};
+use crate::trust::certificates::signed::MAX_SIGNED_BYTES;
 use crate::trust::policy::PeerProofs;
 use crate::trust::revocation::MAX_ENTRY_BYTES;
-use crate::trust::signed::MAX_SIGNED_BYTES;
 use crate::trust::store::TrustStore;
 use crate::wire::put_frame;
 

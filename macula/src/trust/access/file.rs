@@ -13,7 +13,7 @@ use toml::Spanned;
 use super::policy::{NumberedRule, Rules};
 use super::{AccessPolicy, MAX_RULES, PolicyMode, PolicyStatus, Rule};
 use crate::text::{self, Safe, is_hidden};
-use crate::trust::identities::{IdentityRule, IdentityTable};
+use crate::trust::certificates::identities::{IdentityRule, IdentityTable};
 
 /// Maximum length of a rule in bytes. A denial quotes it.
 const MAX_RULE_BYTES: usize = 2048;

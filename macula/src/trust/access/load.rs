@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use super::{AccessPolicy, PolicyStatus, file};
 use crate::directory::ServiceRecord;
 use crate::trust::TrustError;
-use crate::trust::folder::{MAX_FILE_BYTES, invalid, read_bytes};
+use crate::trust::files::folder::{MAX_FILE_BYTES, invalid, read_bytes};
 
 const POLICY_FILE: &str = "policy.toml";
 

@@ -11,6 +11,7 @@
 //! checks requests, and `mesh/trust/access.rs` removes services from the view.
 
 pub(crate) mod audit;
+pub(crate) mod denied;
 pub(crate) mod file;
 mod lint;
 pub(super) mod load;

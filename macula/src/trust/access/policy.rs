@@ -16,8 +16,8 @@ use super::{Permission, Rule, Subject, Verdict};
 use crate::directory::ServiceRecord;
 use crate::identity::NodeId;
 use crate::text::Safe;
-use crate::trust::identities::IdentityRule;
-use crate::trust::signed::CertificateRules;
+use crate::trust::certificates::identities::IdentityRule;
+use crate::trust::certificates::signed::CertificateRules;
 use crate::trust::{Certificate, Role};
 
 /// Marks the reason in a reply with the status `Denied` as the message of a [`Denial`].

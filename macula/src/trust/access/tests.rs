@@ -3,8 +3,8 @@ use std::sync::Arc;
 use super::file::parse;
 use super::*;
 use crate::identity::NodeId;
+use crate::trust::certificates::signed::Statement;
 use crate::trust::samples::{self, POLICY};
-use crate::trust::signed::Statement;
 
 /// `id` is `ROLE/NAME/TAG…`.
 pub(super) fn principal(id: &str) -> Principal {

@@ -12,9 +12,9 @@ use test_support::rcgen::{
 use test_support::{TestCa, alternative_names, write_private};
 
 use super::{DAY, NODE, credential, issued, now, read_error};
-use crate::trust::folder::CertFolder;
+use crate::trust::certificates::signed::CertificateRules;
+use crate::trust::files::folder::CertFolder;
 use crate::trust::revocation::Entry;
-use crate::trust::signed::CertificateRules;
 use crate::trust::{Certificate, CertificateError};
 
 type Change = fn(&mut CertificateParams);

@@ -6,7 +6,7 @@ use test_support::{TestCa, write_private};
 
 use super::{issued, now};
 use crate::trust::CertificateError;
-use crate::trust::folder::CertFolder;
+use crate::trust::files::folder::CertFolder;
 use crate::trust::revocation::{EncodedEntry, Entry, MAX_REVOCATIONS, RevocationSet};
 
 fn admin() -> CertFolder {

@@ -18,23 +18,25 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::SigningKey;
 use zeroize::Zeroizing;
 
-use super::access::load;
-use super::authorities::{Authority, CaBundle};
-use super::signed::{CertificateRules, Signer, Statement, Verifier, unverified_id};
-use super::time::system_time;
-use super::x509::{Fields, ec_key_defect};
-use super::{Certificate, CertificateError, TrustError, Utc, unix_seconds};
 use crate::identity::crypto::provider;
 use crate::identity::file::{PrivateFile, failed};
 use crate::identity::{FileError, NodeId};
 use crate::text;
+use crate::trust::access::load;
+use crate::trust::certificates::authorities::{Authority, CaBundle};
+use crate::trust::certificates::signed::{
+    CertificateRules, Signer, Statement, Verifier, unverified_id,
+};
+use crate::trust::certificates::time::system_time;
+use crate::trust::certificates::x509::{Fields, ec_key_defect};
+use crate::trust::{Certificate, CertificateError, TrustError, Utc, unix_seconds};
 
-pub(super) const CA_FILE: &str = "ca.crt";
-pub(super) const CHAIN_FILE: &str = "tls.crt";
-pub(super) const KEY_FILE: &str = "tls.key";
-pub(super) const REVOCATIONS_FILE: &str = "revoked.pem";
+pub(crate) const CA_FILE: &str = "ca.crt";
+pub(crate) const CHAIN_FILE: &str = "tls.crt";
+pub(crate) const KEY_FILE: &str = "tls.key";
+pub(crate) const REVOCATIONS_FILE: &str = "revoked.pem";
 /// Maximum size of a file with certificates or a key, in bytes.
-pub(super) const MAX_FILE_BYTES: usize = 256 << 10;
+pub(crate) const MAX_FILE_BYTES: usize = 256 << 10;
 
 /// The content of a certificate directory whose files belong together: the key matches the
 /// certificate, and a trusted CA has issued the certificate.
@@ -122,7 +124,7 @@ impl CertFolder {
 
     /// Signs a dummy node id and verifies the result as a peer would, so that errors appear on the
     /// node that can fix them. `dir` is only used in errors.
-    pub(super) fn new(
+    pub(crate) fn new(
         dir: &Path,
         verifier: Verifier,
         signer: Signer,
@@ -159,7 +161,7 @@ impl CertFolder {
 }
 
 /// Creates the verifier for the realm and trust domain of the chain's holder.
-pub(super) fn verifier_for(
+pub(crate) fn verifier_for(
     dir: &Path,
     chain: &[CertificateDer<'_>],
     bundle: CaBundle,
@@ -219,7 +221,7 @@ fn read_bundle(path: &Path) -> Result<CaBundle, TrustError> {
     Ok(bundle)
 }
 
-pub(super) fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TrustError> {
+pub(crate) fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TrustError> {
     parse_certificates(path, &read_text(path, MAX_FILE_BYTES)?.ok_or_else(|| missing(path))?)
 }
 
@@ -245,7 +247,7 @@ fn parse_certificates(path: &Path, text: &str) -> Result<Vec<CertificateDer<'sta
     }
 }
 
-pub(super) fn read_key_der(path: &Path) -> Result<PrivateKeyDer<'static>, TrustError> {
+pub(crate) fn read_key_der(path: &Path) -> Result<PrivateKeyDer<'static>, TrustError> {
     let bytes = PrivateFile::new(path).read(MAX_FILE_BYTES)?.ok_or_else(|| missing(path))?;
     let text = Zeroizing::new(decode(path, &bytes)?);
     if text.contains("ENCRYPTED") {
@@ -263,12 +265,12 @@ fn read_key(path: &Path) -> Result<Arc<dyn SigningKey>, TrustError> {
 }
 
 /// Reads a text file that is not secret. Returns `None` if it does not exist.
-pub(super) fn read_text(path: &Path, limit: usize) -> Result<Option<String>, TrustError> {
+pub(crate) fn read_text(path: &Path, limit: usize) -> Result<Option<String>, TrustError> {
     read_bytes(path, limit)?.map(|bytes| decode(path, &bytes)).transpose()
 }
 
 /// Reads a file of at most `limit` bytes. Returns `None` if it does not exist.
-pub(super) fn read_bytes(path: &Path, limit: usize) -> Result<Option<Vec<u8>>, TrustError> {
+pub(crate) fn read_bytes(path: &Path, limit: usize) -> Result<Option<Vec<u8>>, TrustError> {
     let mut bytes = Vec::new();
     match File::open(path).and_then(|file| file.take(limit as u64 + 1).read_to_end(&mut bytes)) {
         Ok(length) if length > limit => {
@@ -313,6 +315,6 @@ fn missing(path: &Path) -> TrustError {
     invalid(path, reason)
 }
 
-pub(super) fn invalid(path: &Path, reason: impl Into<String>) -> TrustError {
+pub(crate) fn invalid(path: &Path, reason: impl Into<String>) -> TrustError {
     TrustError::Content { path: path.to_owned(), reason: reason.into() }
 }

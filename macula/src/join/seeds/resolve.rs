@@ -15,9 +15,9 @@ use futures_util::stream::{self, StreamExt};
 use rand::rngs::StdRng;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::Seed;
 use super::lookups::HostLookups;
 use super::seed::{DEFAULT_PORT, SeedLocation, SrvRecord, order_srv_records, parse_host_name};
+use crate::join::Seed;
 use crate::limits::MAX_SEED_ADDRS;
 use crate::text::Safe;
 
@@ -25,7 +25,7 @@ use crate::text::Safe;
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 /// The part of `LOOKUP_TIMEOUT` for the SRV query. Some servers never answer queries for unknown
 /// names.
-pub(super) const SRV_TIMEOUT: Duration = Duration::from_millis(2500);
+pub(crate) const SRV_TIMEOUT: Duration = Duration::from_millis(2500);
 /// The part of `LOOKUP_TIMEOUT` for resolving SRV targets, and how many are resolved concurrently.
 /// Each lookup may need a thread.
 const HOSTS_TIMEOUT: Duration = Duration::from_millis(2400);

@@ -11,15 +11,16 @@ use std::sync::Arc;
 use bytes::Bytes;
 use zeroize::Zeroizing;
 
-use super::access::{AccessPolicy, load};
 use super::folder::{
     CA_FILE, CHAIN_FILE, CertFolder, KEY_FILE, MAX_FILE_BYTES, REVOCATIONS_FILE, invalid,
 };
-use super::signed::CertificateRules;
-use super::{Certificate, CertificateError, Token, TrustError, revocation_file, token};
+use super::{revocation_file, token};
 use crate::error::StartError;
 use crate::identity::realm::check_name;
 use crate::identity::{Cookie, CookieError, Realm};
+use crate::trust::access::{AccessPolicy, load};
+use crate::trust::certificates::signed::CertificateRules;
+use crate::trust::{Certificate, CertificateError, Token, TrustError};
 
 const COOKIE_ENV: &str = "MACULA_COOKIE";
 const ACCEPTED_COOKIE_ENV: &str = "MACULA_ACCEPTED_COOKIE";

@@ -11,13 +11,13 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
-use super::access::{AccessPolicy, load};
-use super::authorities::CaBundle;
 use super::folder::{self, CA_FILE, CHAIN_FILE, CertFolder, KEY_FILE};
-use super::identities::{IdentityRule, IdentityTable};
-use super::signed::{CertificateRules, Signer};
-use super::{Certificate, TrustError};
 use crate::identity::crypto::provider;
+use crate::trust::access::{AccessPolicy, load};
+use crate::trust::certificates::authorities::CaBundle;
+use crate::trust::certificates::identities::{IdentityRule, IdentityTable};
+use crate::trust::certificates::signed::{CertificateRules, Signer};
+use crate::trust::{Certificate, TrustError};
 
 /// Names the format, and lets secret scanners find tokens.
 const PREFIX: &str = "nebula1_";
@@ -104,7 +104,7 @@ impl Token {
 }
 
 /// Appends the policy's identity rules, if it has any.
-pub(super) fn with_identities(
+pub(crate) fn with_identities(
     content: &[u8],
     policy: Option<&AccessPolicy>,
 ) -> Result<Zeroizing<Vec<u8>>, TrustError> {
@@ -113,7 +113,7 @@ pub(super) fn with_identities(
     Ok(Zeroizing::new([content, &suffix.map_err(invalid)?].concat()))
 }
 
-pub(super) fn to_text(content: &[u8]) -> Zeroizing<String> {
+pub(crate) fn to_text(content: &[u8]) -> Zeroizing<String> {
     let mut text = Zeroizing::new(PREFIX.to_owned());
     URL_SAFE_NO_PAD
         .encode_string(Zeroizing::new([content, &checksum(content)].concat()), &mut text);
@@ -138,7 +138,7 @@ fn verify(
     })
 }
 
-pub(super) fn invalid(reason: impl fmt::Display) -> TrustError {
+pub(crate) fn invalid(reason: impl fmt::Display) -> TrustError {
     TrustError::Token(reason.to_string())
 }
 

@@ -29,33 +29,33 @@ const MAX_COMMON_NAME_BYTES: usize = 64;
 
 /// The fields of a certificate that warnings and the X509-SVID rules concern (RFC 5280, section 4).
 #[derive(Debug, Default)]
-pub(super) struct Fields<'a> {
+pub(crate) struct Fields<'a> {
     /// `notBefore` and `notAfter`, unless one is before 1970.
-    pub(super) validity: Option<(u64, u64)>,
+    pub(crate) validity: Option<(u64, u64)>,
     /// The start of the subject's common name. Empty if there is none in UTF-8.
-    pub(super) common_name: &'a str,
-    pub(super) is_ca: bool,
-    pub(super) key_usage: Option<KeyUsage>,
+    pub(crate) common_name: &'a str,
+    pub(crate) is_ca: bool,
+    pub(crate) key_usage: Option<KeyUsage>,
     /// There is an extended key usage, and it does not include `serverAuth`.
-    pub(super) lacks_server_auth: bool,
+    pub(crate) lacks_server_auth: bool,
     /// The same for `clientAuth`.
-    pub(super) lacks_client_auth: bool,
-    pub(super) has_alternative_names: bool,
+    pub(crate) lacks_client_auth: bool,
+    pub(crate) has_alternative_names: bool,
     /// The URIs among the subject's alternative names.
-    pub(super) uris: Vec<&'a str>,
+    pub(crate) uris: Vec<&'a str>,
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(super) struct KeyUsage {
-    pub(super) is_critical: bool,
-    pub(super) digital_signature: bool,
-    pub(super) key_cert_sign: bool,
-    pub(super) crl_sign: bool,
+pub(crate) struct KeyUsage {
+    pub(crate) is_critical: bool,
+    pub(crate) digital_signature: bool,
+    pub(crate) key_cert_sign: bool,
+    pub(crate) crl_sign: bool,
 }
 
 impl<'a> Fields<'a> {
     /// Parses a certificate in DER. Returns `None` if its structure is malformed.
-    pub(super) fn parse(certificate: &'a [u8]) -> Option<Self> {
+    pub(crate) fn parse(certificate: &'a [u8]) -> Option<Self> {
         // The first element is the `TBSCertificate`. Without its tagged fields (such as the
         // optional version), it starts with: serial number, algorithm, issuer, validity, subject.
         let signed = elements(sequence(certificate)?.first()?)?;
@@ -105,7 +105,7 @@ impl<'a> Fields<'a> {
 }
 
 /// Says why an elliptic curve key (RFC 5915) cannot be loaded, if its encoding is the cause.
-pub(super) fn ec_key_defect(key: &PrivateKeyDer<'_>) -> Option<&'static str> {
+pub(crate) fn ec_key_defect(key: &PrivateKeyDer<'_>) -> Option<&'static str> {
     let outer = sequence(key.secret_der())?;
     // `fields` are those of the `ECPrivateKey`, which in SEC 1 is the outer sequence itself.
     let (curve, fields) = match key {

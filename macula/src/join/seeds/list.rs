@@ -7,7 +7,7 @@ use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
-use super::{Seed, SeedError};
+use crate::join::{Seed, SeedError};
 use crate::limits::{MAX_SEED_FILE_BYTES, MAX_SEEDS};
 use crate::text::{NoText, decode};
 

@@ -1,22 +1,22 @@
 //! Explains why a certificate chain or its signature is invalid, and what to do about it.
 
-use super::CertificateError;
 use super::time::system_time;
+use crate::trust::CertificateError;
 
 /// The algorithm identifier `ecdsa-with-SHA512` of RFC 5758, in DER.
 const ECDSA_WITH_SHA512: &[u8] = &[6, 8, 0x2a, 0x86, 0x48, 0xce, 0x3d, 4, 3, 4];
 
-pub(super) fn malformed() -> CertificateError {
+pub(crate) fn malformed() -> CertificateError {
     CertificateError::Invalid("malformed encoding".to_owned())
 }
 
-pub(super) fn unsupported_algorithm() -> CertificateError {
+pub(crate) fn unsupported_algorithm() -> CertificateError {
     let reason = "unsupported algorithm; use Ed25519, ECDSA with P-256 or P-384, or RSA with at \
         least 2048 bits, and no SHA-1";
     CertificateError::Invalid(reason.to_owned())
 }
 
-pub(super) fn invalid(error: webpki::Error) -> CertificateError {
+pub(crate) fn invalid(error: webpki::Error) -> CertificateError {
     use webpki::Error;
     CertificateError::Invalid(match error {
         // The latter is an issuer with the same name, but another key.
@@ -40,7 +40,7 @@ pub(super) fn invalid(error: webpki::Error) -> CertificateError {
             return unsupported_algorithm();
         }
         Error::CertExpired { not_after, .. } => {
-            let expired = super::Utc(system_time(not_after.as_secs()));
+            let expired = crate::trust::Utc(system_time(not_after.as_secs()));
             format!("its intermediate CA expired at {expired}; renew both")
         }
         Error::CertNotValidYet { .. } => {

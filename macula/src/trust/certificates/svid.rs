@@ -7,18 +7,18 @@
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
-use super::SpiffeId;
 use super::x509::Fields;
+use crate::trust::SpiffeId;
 
 /// Whether the certificate was issued to a node, so that it must never act as an issuer. Any
 /// alternative name counts, because a rule may map it.
-pub(super) fn belongs_to_node(fields: &Fields<'_>) -> bool {
+pub(crate) fn belongs_to_node(fields: &Fields<'_>) -> bool {
     (!fields.is_ca && fields.has_alternative_names)
         || fields.uris.iter().any(|uri| uri.parse::<SpiffeId>().is_ok())
 }
 
 /// Checks the certificate of a node (sections 4.3, 4.4 and 5.2).
-pub(super) fn holder_violation(fields: &Fields<'_>) -> Option<&'static str> {
+pub(crate) fn holder_violation(fields: &Fields<'_>) -> Option<&'static str> {
     match fields.key_usage {
         Some(usage) if usage.key_cert_sign || usage.crl_sign => {
             Some("must not have the key usage `keyCertSign` or `cRLSign`")
@@ -31,7 +31,7 @@ pub(super) fn holder_violation(fields: &Fields<'_>) -> Option<&'static str> {
 }
 
 /// Checks an intermediate CA in `tls.crt` (section 4.3).
-pub(super) fn intermediate_violation(fields: &Fields<'_>) -> Option<&'static str> {
+pub(crate) fn intermediate_violation(fields: &Fields<'_>) -> Option<&'static str> {
     if !fields.key_usage.is_some_and(|usage| usage.key_cert_sign && usage.is_critical) {
         return Some("must have a critical key usage with `keyCertSign`");
     }
@@ -39,7 +39,7 @@ pub(super) fn intermediate_violation(fields: &Fields<'_>) -> Option<&'static str
 }
 
 /// Checks a CA in `ca.crt` (sections 3.2, 4.1 and 4.3).
-pub(super) fn authority_violation(fields: &Fields<'_>) -> Option<&'static str> {
+pub(crate) fn authority_violation(fields: &Fields<'_>) -> Option<&'static str> {
     let has_path = |uri: &&str| uri.strip_prefix("spiffe://").is_some_and(|it| it.contains('/'));
     if !fields.is_ca {
         Some("must have `basicConstraints=CA:TRUE`")

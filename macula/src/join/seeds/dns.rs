@@ -10,7 +10,7 @@ use super::seed::SrvRecord;
 
 /// Returns the SRV records of a service. The configuration of the system is read each time, because
 /// the name servers change when a machine moves to another network.
-pub(super) async fn srv_records(name: &str) -> io::Result<Vec<SrvRecord>> {
+pub(crate) async fn srv_records(name: &str) -> io::Result<Vec<SrvRecord>> {
     let mut builder = TokioResolver::builder_tokio().map_err(io::Error::other)?;
     let options = builder.options_mut();
     options.cache_size = 0;

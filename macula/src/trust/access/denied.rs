@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::NodeRecord;
+use crate::directory::NodeRecord;
 use crate::trust::access::{AccessPolicy, Denial, Permission, Principal};
 
 /// The services that one node offers without permission.

@@ -10,10 +10,10 @@ use bytes::Bytes;
 use nebula_util::discard::Discard as _;
 
 use super::folder::{invalid, read_text};
-use super::revocation::{EncodedEntry, MAX_ENTRY_BYTES, MAX_REVOCATIONS};
-use super::time::system_time;
-use super::{TrustError, Utc};
 use crate::identity::file::{PrivateFile, create_private_dir};
+use crate::trust::certificates::time::system_time;
+use crate::trust::revocation::{EncodedEntry, MAX_ENTRY_BYTES, MAX_REVOCATIONS};
+use crate::trust::{TrustError, Utc};
 
 const BEGIN: &str = "-----BEGIN MACULA REVOCATION-----";
 const END: &str = "-----END MACULA REVOCATION-----";
@@ -59,14 +59,14 @@ pub(crate) fn decode(text: &str) -> Result<Vec<Bytes>, &'static str> {
 }
 
 /// Reads a file, which may be missing.
-pub(super) fn read(path: &Path) -> Result<Vec<Bytes>, TrustError> {
+pub(crate) fn read(path: &Path) -> Result<Vec<Bytes>, TrustError> {
     let text = read_text(path, MAX_FILE_BYTES)?.unwrap_or_default();
     let remedy = "replace the file with the output of `nebula revoke --export`";
     decode(&text).map_err(|reason| invalid(path, format!("{reason}; {remedy}")))
 }
 
 /// Whether `stored` revokes everything that `entries` revoke.
-pub(super) fn covers(stored: &[Bytes], entries: &[Bytes]) -> bool {
+pub(crate) fn covers(stored: &[Bytes], entries: &[Bytes]) -> bool {
     let stored = latest_times(stored);
     latest_times(entries).iter().all(|(name, time)| stored.get(name).is_some_and(|it| it >= time))
 }
@@ -82,7 +82,7 @@ fn latest_times(entries: &[Bytes]) -> BTreeMap<&str, u64> {
 
 /// Atomically adds entries to a file. Other entries are kept unless these supersede them, because
 /// several nodes may share the file.
-pub(super) fn merge_into(path: &Path, entries: &[Bytes]) -> Result<(), TrustError> {
+pub(crate) fn merge_into(path: &Path, entries: &[Bytes]) -> Result<(), TrustError> {
     let stored = read(path)?;
     let new_times = latest_times(entries);
     let is_superseded = |bytes: &Bytes| {

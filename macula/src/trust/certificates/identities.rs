@@ -7,8 +7,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{CertificateError, Role, SpiffeId};
 use crate::text::Safe;
+use crate::trust::{CertificateError, Role, SpiffeId};
 
 const SCHEME: &str = "spiffe://";
 /// The default of `nebula ca new`, so that its certificates work beside mapped ones.
@@ -35,8 +35,8 @@ pub(crate) struct IdentityTable {
     tags: Vec<String>,
 }
 
-/// Returns the identity of a certificate with these [names](super::Certificate::foreign_names).
-pub(super) fn map(rules: &[IdentityRule], names: &[String]) -> Result<SpiffeId, CertificateError> {
+/// Returns the identity of a certificate with these [names](crate::trust::Certificate::foreign_names).
+pub(crate) fn map(rules: &[IdentityRule], names: &[String]) -> Result<SpiffeId, CertificateError> {
     for IdentityRule(rule) in rules {
         if let Some(captures) = names.iter().find_map(|name| rule.captures(name)) {
             return rule.identity(&captures);

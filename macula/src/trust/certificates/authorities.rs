@@ -13,30 +13,31 @@
 use rustls::pki_types::{CertificateDer, TrustAnchor};
 use webpki::EndEntityCert;
 
+use super::svid;
 use super::time::{MAX_TIME, is_ca_expiry_near, is_due_for_renewal, system_time};
 use super::x509::Fields;
-use super::{SpiffeId, Utc, svid};
 use crate::text::Safe;
+use crate::trust::{SpiffeId, Utc};
 
 /// Trust anchors, and the fields of their certificates that an anchor lacks.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct CaBundle {
-    pub(super) anchors: Vec<TrustAnchor<'static>>,
+    pub(crate) anchors: Vec<TrustAnchor<'static>>,
     authorities: Vec<Authority>,
     /// The file has the certificate of a node, which is not trusted as a CA.
-    pub(super) has_node_certificate: bool,
+    pub(crate) has_node_certificate: bool,
     /// The file also has a certificate revocation list, which is not enforced.
-    pub(super) has_crl: bool,
+    pub(crate) has_crl: bool,
 }
 
 /// One certificate of `ca.crt` that serves as a trust anchor.
 #[derive(Clone, Debug)]
-pub(super) struct Authority {
+pub(crate) struct Authority {
     fingerprint: String,
     /// The common name, which may be empty.
     name: String,
     issued: u64,
-    pub(super) expires: u64,
+    pub(crate) expires: u64,
     /// The rule of the SPIFFE X509-SVID standard that this certificate violates, if any.
     violation: Option<&'static str>,
     /// The id in a node's self-signed certificate, which vouches only for that id and its own key.
@@ -44,7 +45,7 @@ pub(super) struct Authority {
 }
 
 impl CaBundle {
-    pub(super) fn new(certificates: &[CertificateDer<'_>]) -> Result<Self, webpki::Error> {
+    pub(crate) fn new(certificates: &[CertificateDer<'_>]) -> Result<Self, webpki::Error> {
         let mut bundle = Self::default();
         for der in certificates {
             let anchor = webpki::anchor_from_trusted_cert(der)?.to_owned();
@@ -75,7 +76,7 @@ impl CaBundle {
 
     /// Whether the anchor of a verified path may certify this holder. A CA may certify any holder,
     /// and a pinned certificate only itself.
-    pub(super) fn may_certify(
+    pub(crate) fn may_certify(
         &self,
         anchor: &TrustAnchor<'_>,
         holder: &EndEntityCert<'_>,
@@ -91,7 +92,7 @@ impl CaBundle {
 
     /// The best copy with this fingerprint: preferably one without a violation, and then the one
     /// that expires last.
-    pub(super) fn get(&self, fingerprint: &str) -> Option<&Authority> {
+    pub(crate) fn get(&self, fingerprint: &str) -> Option<&Authority> {
         let copies = self.authorities.iter().filter(|copy| copy.fingerprint == fingerprint);
         copies.max_by_key(|copy| (copy.violation.is_none(), copy.expires))
     }
@@ -100,7 +101,7 @@ impl CaBundle {
 impl Authority {
     /// Describes this CA's expiry or its violation of an X509-SVID rule, in words that continue a
     /// message about a certificate that it has issued.
-    pub(super) fn violation(&self, now: u64) -> Option<String> {
+    pub(crate) fn violation(&self, now: u64) -> Option<String> {
         if now > self.expires {
             return Some(format!(
                 "its CA in `ca.crt` expired at {}",
@@ -110,13 +111,13 @@ impl Authority {
         self.violation.map(|rule| format!("its CA in `ca.crt` {rule}"))
     }
 
-    pub(super) fn is_due_for_renewal(&self, now: u64) -> bool {
+    pub(crate) fn is_due_for_renewal(&self, now: u64) -> bool {
         is_due_for_renewal(self.issued, self.expires, now)
     }
 
     /// The warning that this CA is due for renewal. `chain_expires` is the expiry of `tls.crt`.
     /// Returns `None` once the CA has expired, because that is a [violation](Self::violation).
-    pub(super) fn expiry_warning(&self, chain_expires: u64, now: u64) -> Option<String> {
+    pub(crate) fn expiry_warning(&self, chain_expires: u64, now: u64) -> Option<String> {
         let limits_chain = self.expires < chain_expires;
         let is_relevant = limits_chain || is_ca_expiry_near(self.issued, self.expires, now);
         if !self.is_due_for_renewal(now) || !is_relevant || now > self.expires {
@@ -140,8 +141,8 @@ fn self_signed_id(der: &CertificateDer<'_>, fields: &Fields<'_>) -> Option<Spiff
     uri.parse().ok().filter(|_| !fields.is_ca && certificate.issuer() == certificate.subject())
 }
 
-/// See [`Certificate::authority`](super::Certificate::authority).
-pub(super) fn fingerprint(anchor: &TrustAnchor<'_>) -> String {
+/// See [`Certificate::authority`](crate::trust::Certificate::authority).
+pub(crate) fn fingerprint(anchor: &TrustAnchor<'_>) -> String {
     let mut hash = blake3::Hasher::new_derive_key("macula 2026-12 CA fingerprint, version 1");
     hash.update(&(anchor.subject.len() as u64).to_le_bytes());
     hash.update(&anchor.subject).update(&anchor.subject_public_key_info);

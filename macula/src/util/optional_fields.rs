@@ -28,10 +28,10 @@ macro_rules! optional_fields {
             $($(#[$doc])* $field_visibility $field: $type,)*
         }
 
-        impl $crate::wire::optional_fields::ReadField for $name {
+        impl $crate::util::optional_fields::ReadField for $name {
             fn read_field(&mut self, number: u32, value: &[u8]) -> Option<()> {
                 match number {
-                    $($number => self.$field = $crate::wire::optional_fields::decode(value)?,)*
+                    $($number => self.$field = $crate::util::optional_fields::decode(value)?,)*
                     _ => {}
                 }
                 Some(())
@@ -40,7 +40,7 @@ macro_rules! optional_fields {
 
         impl serde::Serialize for $name {
             fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-                let mut fields = $crate::wire::optional_fields::FieldWriter::default();
+                let mut fields = $crate::util::optional_fields::FieldWriter::default();
                 $(fields.put($number, &self.$field);)*
                 fields.finish(serializer)
             }
@@ -48,7 +48,7 @@ macro_rules! optional_fields {
 
         impl<'de> serde::Deserialize<'de> for $name {
             fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-                $crate::wire::optional_fields::read_fields(deserializer)
+                $crate::util::optional_fields::read_fields(deserializer)
             }
         }
     };
@@ -64,7 +64,7 @@ impl FieldWriter {
     pub(crate) fn put<T: Default + PartialEq + Serialize>(&mut self, number: u32, value: &T) {
         if *value != T::default() {
             let mut encoded = Vec::new();
-            super::put_postcard(&mut encoded, value);
+            crate::wire::put_postcard(&mut encoded, value);
             self.0.push((number, encoded.into()));
         }
     }

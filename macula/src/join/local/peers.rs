@@ -12,8 +12,8 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Duration, Instant};
 
-use super::local::{AddressFile, LocalError, RealmDir, RuntimeDir, local_realms};
 use super::program_file::current_program;
+use super::{AddressFile, LocalError, RealmDir, RuntimeDir, local_realms};
 use crate::identity::realm::DEFAULT_REALM;
 use crate::identity::{FileError, NodeId};
 use crate::sync::Mutex;

@@ -6,8 +6,8 @@ use std::time::{Duration, SystemTime};
 use serde::{Deserialize, Serialize};
 
 use super::time::{is_ca_expiry_near, is_due_for_renewal, system_time, unix_seconds};
-use super::{CertificateError, Role, SpiffeId};
 use crate::text::Safe;
+use crate::trust::{CertificateError, Role, SpiffeId};
 
 /// The last quarter of an intermediate CA's validity can be years, of which only the end is urgent.
 const URGENT_CA_EXPIRY: Duration = Duration::from_secs(30 * 24 * 3600);
@@ -38,16 +38,16 @@ pub struct Certificate {
     pub violation: Option<String>,
     /// The intermediate CAs of the verified path.
     #[serde(default)]
-    pub(super) intermediates: Vec<Intermediate>,
+    pub(crate) intermediates: Vec<Intermediate>,
 }
 
 /// An intermediate CA on the path from a certificate to its trusted CA.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub(super) struct Intermediate {
+pub(crate) struct Intermediate {
     /// The common name, which may be empty.
-    pub(super) name: String,
-    pub(super) issued: u64,
-    pub(super) expires: u64,
+    pub(crate) name: String,
+    pub(crate) issued: u64,
+    pub(crate) expires: u64,
 }
 
 impl Certificate {
@@ -75,7 +75,7 @@ impl Certificate {
     /// The display names and expiry times of the intermediate CAs that are due for renewal.
     ///
     /// Each CA is measured by its own validity, which a renewal of the holder does not change.
-    pub(super) fn expiring_intermediates(
+    pub(crate) fn expiring_intermediates(
         &self,
         now: u64,
     ) -> impl Iterator<Item = (String, SystemTime)> {

@@ -27,11 +27,12 @@ use super::authorities::{CaBundle, fingerprint};
 use super::certificate::Intermediate;
 use super::chain_errors::{invalid, malformed, unsupported_algorithm};
 use super::identities::{self, IdentityRule};
+use super::svid;
 use super::time::{MAX_TIME, system_time, unix_seconds};
 use super::x509::Fields;
-use super::{Certificate, CertificateError, SpiffeId, svid};
 use crate::identity::NodeId;
 use crate::identity::crypto::provider;
+use crate::trust::{Certificate, CertificateError, SpiffeId};
 
 /// Maximum size of a signature with its chain, in bytes.
 pub(crate) const MAX_SIGNED_BYTES: usize = 6 << 10;
@@ -79,8 +80,8 @@ struct Signed<'a> {
 /// A certificate chain, starting with the holder's certificate, and its private key.
 #[derive(Clone)]
 pub(crate) struct Signer {
-    pub(super) chain: Vec<CertificateDer<'static>>,
-    pub(super) key: Arc<dyn SigningKey>,
+    pub(crate) chain: Vec<CertificateDer<'static>>,
+    pub(crate) key: Arc<dyn SigningKey>,
 }
 
 impl Signer {
@@ -116,11 +117,11 @@ pub(crate) struct CertificateRules {
 /// The CAs that a node trusts, for one realm and trust domain.
 #[derive(Debug)]
 pub(crate) struct Verifier {
-    pub(super) bundle: CaBundle,
+    pub(crate) bundle: CaBundle,
     pub(crate) rules: CertificateRules,
     /// The [fingerprints](Certificate::authority) of the CAs in `bundle`.
     pub(crate) authorities: Vec<String>,
-    pub(super) realm: String,
+    pub(crate) realm: String,
     trust_domain: String,
 }
 
@@ -186,7 +187,7 @@ impl Verifier {
     /// what it states, and the holder's parsed certificate, with which a signature can be checked.
     ///
     /// The caller must still check the holder's expiry, and any violation.
-    pub(super) fn verify_chain<'c>(
+    pub(crate) fn verify_chain<'c>(
         &self,
         chain: &'c [CertificateDer<'c>],
         now: u64,
@@ -337,7 +338,7 @@ impl Verifier {
 }
 
 /// Returns the id in a certificate, without verifying the certificate.
-pub(super) fn unverified_id(
+pub(crate) fn unverified_id(
     der: &CertificateDer<'_>,
     rules: &CertificateRules,
 ) -> Result<SpiffeId, CertificateError> {

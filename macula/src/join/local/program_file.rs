@@ -13,7 +13,7 @@ use nebula_util::discard::Discard as _;
 
 use crate::identity::NodeId;
 
-pub(super) const EXTENSION: &str = "program";
+pub(crate) const EXTENSION: &str = "program";
 /// Maximum file name length on most systems.
 const MAX_NAME_BYTES: u64 = 255;
 /// Length of the hash that Cargo appends to the names of test binaries.
@@ -21,13 +21,13 @@ const HASH_DIGITS: usize = 16;
 
 /// Writes this program's name to a sibling of an address file. The name is only informational, so
 /// errors are ignored.
-pub(super) fn write_sibling(address: &Path) {
+pub(crate) fn write_sibling(address: &Path) {
     fs::write(address.with_extension(EXTENSION), current_program().unwrap_or_default())
         .discard("only a hint for diagnostics");
 }
 
 /// Returns the name of this process's executable, without the build hash.
-pub(super) fn current_program() -> Option<String> {
+pub(crate) fn current_program() -> Option<String> {
     let path = std::env::current_exe().ok()?;
     let name = path.file_stem()?.to_string_lossy().into_owned();
     Some(match name.rsplit_once('-') {
@@ -42,7 +42,7 @@ pub(super) fn current_program() -> Option<String> {
 
 /// Returns the programs of the nodes in this directory. Removes the files of nodes that have
 /// exited.
-pub(super) fn list(directory: &Path) -> BTreeMap<NodeId, String> {
+pub(crate) fn list(directory: &Path) -> BTreeMap<NodeId, String> {
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
     let files = entries.map(|entry| entry.path());
     files.filter_map(|path| read_or_remove(&path)).collect_map()
