@@ -6,7 +6,7 @@
 
 use serde::de::Unexpected;
 
-use crate::read::error::ReadError;
+use crate::error::ReadError;
 
 /// The major type of unsigned integers.
 pub const UNSIGNED: u8 = 0;

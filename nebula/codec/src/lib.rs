@@ -18,19 +18,13 @@
 
 pub mod cbor;
 pub mod dropped_fields;
-#[cfg(test)]
-mod generated;
+pub(crate) mod error;
 pub mod keys;
-mod probe;
 pub mod read;
-mod samples;
 pub mod shape;
 pub mod shared_body;
-mod short_tuples;
 pub mod size_limit;
 pub mod text;
-mod type_graph;
-mod unread_fields;
 mod varint;
 pub mod vectored;
 pub mod wire;

@@ -7,16 +7,19 @@
 //! The hash covers the names, the order and the kinds of all fields and variants, recursively. It
 //! does not cover the names of types.
 
+mod short_tuples;
+pub(crate) mod unread_fields;
+
 use std::any::type_name;
 use std::collections::BTreeSet;
 
 use nebula_util::probing;
 
 use crate::Format;
-use crate::probe::TypeProbe;
+use crate::read::probe::TypeProbe;
 use crate::read::{ValueReader, read_next, take};
-use crate::short_tuples::ShortTuples;
-use crate::unread_fields::UnknownFields;
+use crate::shape::short_tuples::ShortTuples;
+use crate::shape::unread_fields::UnknownFields;
 use crate::wire::{Wire, encode};
 use crate::write::{WriteError, write};
 

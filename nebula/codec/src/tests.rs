@@ -1,4 +1,6 @@
 mod fast_paths;
+#[cfg(test)]
+mod generated;
 mod shapes;
 
 use std::collections::BTreeMap;

@@ -7,8 +7,8 @@
 use serde_json::Value;
 
 use crate::definitions::{SchemaDefinitions, mark_incomplete, referenced_name, unknown_schema};
-use crate::sample::TEXT;
-use crate::strings::has_format;
+use crate::infer::strings::has_format;
+use crate::probe::sample::TEXT;
 
 /// The maximum number of comparisons per value, and the maximum nesting depth of schemas.
 const MAX_STEPS: usize = 100_000;

@@ -13,12 +13,12 @@ use serde_json::Value;
 use crate::check::widen;
 use crate::definitions::{SchemaDefinitions, unknown_schema};
 use crate::derived::{DeriveFn, derive};
-use crate::explorer::{Explorer, Inferred, TraversalMemo};
-use crate::notes::Refusal;
-use crate::objects::missing_field_names;
-use crate::position::{Position, ReadValue};
-use crate::reader::SampleReader;
-use crate::sample::Sample;
+use crate::infer::explorer::{Explorer, Inferred, TraversalMemo};
+use crate::infer::objects::missing_field_names;
+use crate::probe::notes::Refusal;
+use crate::probe::position::{Position, ReadValue};
+use crate::probe::reader::SampleReader;
+use crate::probe::sample::Sample;
 use crate::serialized::add_serialized_fields;
 
 /// The maximum number of traversals of one type.

@@ -22,28 +22,18 @@
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
-mod buffer;
 mod check;
-mod collections;
 mod definitions;
 mod derived;
-mod expected_type;
-mod explorer;
 mod find;
-mod notes;
-mod objects;
-mod parts;
-mod position;
-mod reader;
-mod sample;
-mod scalars;
+mod infer;
+mod probe;
 mod serialized;
-mod strings;
 
+pub use crate::probe::expected_type::pascal_case;
+pub use crate::probe::notes::{Refusal, read_stated};
+pub use crate::probe::reader::SampleReader;
+pub use crate::probe::sample::TEXT;
 pub use definitions::{SchemaDefinitions, any_of};
 pub use derived::DeriveFn;
-pub use expected_type::pascal_case;
 pub use find::{Direction, ReadFn, find, read_value, standalone_schema, takes_null, write_value};
-pub use notes::{Refusal, read_stated};
-pub use reader::SampleReader;
-pub use sample::TEXT;

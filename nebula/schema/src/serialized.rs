@@ -9,7 +9,7 @@ use crate::check::{MAX_DEPTH, Validator, matches_kind};
 use crate::definitions::{
     ALWAYS_SERIALIZED_KEYWORD, SchemaDefinitions, is_incomplete, referenced_name, unknown_schema,
 };
-use crate::expected_type::pascal_case;
+use crate::probe::expected_type::pascal_case;
 
 /// What the samples show of one struct.
 struct ObservedFields {

@@ -8,9 +8,10 @@ use super::entries::{EntryReader, VariantReader};
 use super::packed::{is_byte_array, visit_each_byte};
 use super::raw_json::RAW_VALUE;
 use super::{ReadError, Result, ValueReader};
+use crate::Format;
 use crate::cbor::{self, CborToken, take_array, unexpected};
-use crate::samples::TypeKind;
-use crate::{Format, unread_fields};
+use crate::read::probe::samples::TypeKind;
+use crate::shape::unread_fields;
 
 /// Scalars. `$fast` is inlined, and reads valid postcard. If it returns `None`, it has consumed
 /// nothing, and a function that all fields of the type share handles CBOR, probing and errors.

@@ -9,8 +9,8 @@
 
 mod deserializer;
 mod entries;
-pub(crate) mod error;
 mod packed;
+pub(crate) mod probe;
 mod raw_json;
 mod scalars;
 mod visitors;
@@ -21,11 +21,12 @@ use std::mem::ManuallyDrop;
 use serde::de::{DeserializeOwned, Error as _, Expected, Visitor};
 
 use self::entries::EntryReader;
-pub use self::error::ReadError;
 use crate::cbor::{self, CborToken, unexpected};
-use crate::probe::TypeProbe;
-use crate::samples::TypeKind;
-use crate::{Format, MAX_DEPTH, dropped_fields, unread_fields};
+pub use crate::error::ReadError;
+use crate::read::probe::TypeProbe;
+use crate::read::probe::samples::TypeKind;
+use crate::shape::unread_fields;
+use crate::{Format, MAX_DEPTH, dropped_fields};
 
 /// The maximum number of zero-byte elements in a message.
 const MAX_EMPTY_ELEMENTS: usize = 4096;

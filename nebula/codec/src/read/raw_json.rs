@@ -10,7 +10,7 @@ use serde::de::value::MapDeserializer;
 
 use super::{ReadError, Result, ValueReader};
 use crate::cbor::{self, CborToken};
-use crate::samples::TypeKind;
+use crate::read::probe::samples::TypeKind;
 
 pub(super) const RAW_VALUE: &str = "$serde_json::private::RawValue";
 

@@ -25,8 +25,8 @@ const LISTS: &[[&str; 5]] = &[
     ["Quota", "extensions/federation/src/quota.rs", "pub struct Quota {", "\n}", "\n    pub "],
     ["Policy", "nebula/src/contract/info/policy.rs", "pub enum Policy {", "\n}", "\n    "],
     ["Plugin", "nebula/src/serve/plugin/mod.rs", "\npub trait Plugin", "\n}", "\n    fn "],
-    ["api", "macula-macros/src/model.rs", "const API_OPTIONS: &str =", ";", " "],
-    ["service", "macula-macros/src/model.rs", "const SERVICE_OPTIONS: &str =", ";", " "],
+    ["api", "macula-macros/src/service/model.rs", "const API_OPTIONS: &str =", ";", " "],
+    ["service", "macula-macros/src/service/model.rs", "const SERVICE_OPTIONS: &str =", ";", " "],
     ["event", "macula-macros/src/event.rs", "const OPTIONS: &str =", ";", " "],
     [
         "ServiceHandle",
