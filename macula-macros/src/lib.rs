@@ -105,7 +105,7 @@ use proc_macro::TokenStream;
 /// another in those methods.
 #[proc_macro_attribute]
 pub fn service(args: TokenStream, item: TokenStream) -> TokenStream {
-    crate::service::expand::service(args.into(), item.into()).into()
+    service::expand::service(args.into(), item.into()).into()
 }
 
 /// Marks a method of a `#[service]` trait as callable through the client.
@@ -238,7 +238,7 @@ pub fn plugin(args: TokenStream, item: TokenStream) -> TokenStream {
 /// A syntax error is a compile error at the offending token.
 #[proc_macro]
 pub fn sel(input: TokenStream) -> TokenStream {
-    crate::service::expand::sel(input.into()).into()
+    placement::sel::expand(input.into()).into()
 }
 
 /// Loads a topology at compile time, and generates constants for its tags and nodes, and a `sel!`
@@ -273,14 +273,14 @@ pub fn sel(input: TokenStream) -> TokenStream {
 /// line), or if two names map to the same constant.
 #[proc_macro]
 pub fn topology(input: TokenStream) -> TokenStream {
-    crate::placement::topology::expand(input.into()).into()
+    placement::topology::expand(input.into()).into()
 }
 
 /// Implements the `sel!` that `topology!` generates. Not a public API.
 #[doc(hidden)]
 #[proc_macro]
 pub fn sel_of(input: TokenStream) -> TokenStream {
-    crate::placement::topology::sel(input.into()).into()
+    placement::topology::sel(input.into()).into()
 }
 
 /// Generates the module `nebula::guide` from the manual. Not a public API.
@@ -327,7 +327,7 @@ pub fn guide(_: TokenStream) -> TokenStream {
 /// anything but items without `if`.
 #[proc_macro]
 pub fn on_nodes(input: TokenStream) -> TokenStream {
-    crate::placement::on_nodes::expand(input.into()).into()
+    placement::on_nodes::expand(input.into()).into()
 }
 
 /// Declares the roles of this program, and records which of them this build contains:
@@ -344,7 +344,7 @@ pub fn on_nodes(input: TokenStream) -> TokenStream {
 /// crate.
 #[proc_macro]
 pub fn roles(input: TokenStream) -> TokenStream {
-    crate::placement::roles::expand(input.into()).into()
+    placement::roles::expand(input.into()).into()
 }
 
 /// Derives `nebula::IntoStatus` for an error type, and a `From` conversion into `nebula::Status`,

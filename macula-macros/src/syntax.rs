@@ -108,7 +108,12 @@ fn write(tokens: TokenStream, space: &str, out: &mut String) {
             TokenTree::Punct(punct) => {
                 let next = tokens.peek();
                 let closes = matches!(next, Some(TokenTree::Punct(next)) if next.as_char() == '>');
+                let ends_type = next.is_none_or(|next| {
+                    matches!(next, TokenTree::Punct(next) if matches!(next.as_char(), ',' | '>'))
+                });
                 match punct.as_char() {
+                    // Both names of the never type give the same signature.
+                    '!' if ends_type => out.push_str("Infallible"),
                     // `Vec<u8,>` is `Vec<u8>`.
                     ',' if closes => {}
                     c @ (',' | ';') => {
@@ -296,6 +301,7 @@ mod tests {
             "([u8;32],(u8,),<T as Tr>::X)->Result<Vec<u8>,crate::E>"
         );
         assert_eq!(signature([].iter(), &ty("()")), "()->()");
+        assert_eq!(type_to_string(&ty("Result<id!(), !>")), "Result<id!(), Infallible>");
         assert_eq!(type_to_string(&ty("impl Stream<Item=u8>")), "impl Stream<Item = u8>");
         assert_eq!(signature([].iter(), &ty("impl Stream<Item = u8>")), "()->impl Stream<Item=u8>");
     }

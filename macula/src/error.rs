@@ -6,6 +6,7 @@ use crate::identity::{CookieError, KeyError, RealmNameError};
 use crate::join::{LocalError, SeedError};
 use crate::text::Safe;
 use crate::trust::TrustError;
+use crate::trust::files::sources::SourceError;
 
 /// An error starting a node. No part of the node is left running.
 #[derive(Debug, thiserror::Error)]
@@ -79,6 +80,16 @@ pub enum StartError {
     /// The certificates or revocations cannot be used.
     #[error(transparent)]
     Trust(#[from] TrustError),
+}
+
+impl From<SourceError> for StartError {
+    fn from(error: SourceError) -> Self {
+        match error {
+            SourceError::Cookie(error) => Self::Cookie(error),
+            SourceError::Realm(error) => Self::Realm(error),
+            SourceError::Trust(error) => Self::Trust(error),
+        }
+    }
 }
 
 fn tcp_remedy(error: &io::Error) -> &'static str {

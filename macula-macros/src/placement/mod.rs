@@ -3,5 +3,6 @@
 mod cargo_features;
 pub(crate) mod on_nodes;
 pub(crate) mod roles;
-pub(crate) mod selector;
+pub(crate) mod sel;
+mod selector;
 pub(crate) mod topology;

@@ -19,7 +19,6 @@ use syn::{Attribute, Error, LitStr, Token, Visibility};
 
 use crate::placement::selector;
 use crate::recover::{CompileErrors, error_between, span_range};
-use crate::service::expand;
 use crate::syntax;
 
 /// The maximum number of names in the doc of a constant.
@@ -56,7 +55,7 @@ pub(crate) fn sel(tokens: TokenStream) -> TokenStream {
         return TokenStream::new();
     };
     let node_tags = decode_nodes(&selector::string_literal(&node_tags).unwrap_or_default());
-    expand::selector(&krate.stream(), parse_checked_selector(&node_tags, tokens.collect()))
+    super::sel::expression(&krate.stream(), parse_checked_selector(&node_tags, tokens.collect()))
 }
 
 /// Parses a selector. All its tags and nodes must be known, and at least one node must match.

@@ -153,7 +153,7 @@ fn check_error(error: &Type, errors: &mut CompileErrors) {
             {
                 false
             }
-            Type::Reference(_) | Type::ImplTrait(_) | Type::Never(_) => {
+            Type::Reference(_) | Type::ImplTrait(_) => {
                 sendable::check(ty, "an error", true, errors);
                 true
             }

@@ -127,8 +127,10 @@ fn check_path(path: &TypePath, subject: &str, sized: bool, errors: &mut CompileE
     for segment in &path.path.segments {
         let PathArguments::AngleBracketed(arguments) = &segment.arguments else { continue };
         let sized = ["Option", "Result", "Vec"].iter().any(|name| segment.ident == name);
-        for argument in &arguments.args {
+        for (index, argument) in arguments.args.iter().enumerate() {
+            let is_error = segment.ident == "Result" && index == 1;
             match argument {
+                GenericArgument::Type(ty) if is_error && matches!(ungrouped(ty), Type::Never(_)) => {}
                 GenericArgument::Type(ty) => check(ty, subject, sized, errors),
                 GenericArgument::Lifetime(lifetime) if lifetime.ident != "static" => errors.at(
                     lifetime,

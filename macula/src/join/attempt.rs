@@ -3,7 +3,7 @@
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use nebula_util::backoff::{Backoff, jitter};
 use nebula_util::collect::CollectMap as _;
 use tokio::time::Instant;
 
-use super::seed_census::SeedState;
+use super::seed_census::{KnownAddrs, KnownMembers, SeedState};
 use crate::identity::NodeId;
 use crate::incidents::IncidentCause;
 
@@ -20,9 +20,6 @@ const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::fr
 /// Interval for re-resolving a seed name and dialling its other addresses, once a member is known
 /// there. Jitter shortens it by up to half.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(30);
-
-/// The addresses of one seed or local node, with the node that last answered at each.
-pub(crate) type KnownAddrs = BTreeMap<SocketAddr, Option<NodeId>>;
 
 /// The retry state of a seed or a local node.
 #[derive(Debug)]
@@ -71,32 +68,12 @@ pub(crate) struct JoinAttemptResult {
     pub(crate) was_rejected: bool,
 }
 
-/// The live nodes among the known seeds and local nodes.
-#[derive(Debug)]
-pub(crate) struct KnownMembers {
-    pub(crate) me: NodeId,
-    pub(crate) nodes: BTreeSet<NodeId>,
-    pub(crate) addrs: BTreeSet<SocketAddr>,
-}
-
 /// Whether members are known at none, some or all of the addresses.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 enum MemberCoverage {
     None,
     Some,
     All,
-}
-
-impl KnownMembers {
-    /// Returns whether a member is at this address: its record contains the address, or it answered
-    /// there. This node itself counts as a member.
-    pub(crate) fn is_at(&self, addr: SocketAddr, last_responder: Option<NodeId>) -> bool {
-        self.addrs.contains(&addr) || last_responder.is_some_and(|node| self.knows(&node))
-    }
-
-    fn knows(&self, node: &NodeId) -> bool {
-        *node == self.me || self.nodes.contains(node)
-    }
 }
 
 impl JoinRetries {

@@ -13,7 +13,6 @@ use mdns_sd::{ResolvedService, ServiceDaemon, ServiceEvent, ServiceInfo};
 use nebula_util::discard::Discard as _;
 
 use crate::sync::Mutex;
-use crate::trust::store::TrustStore;
 
 const SERVICE: &str = "_macula._udp.local.";
 /// The TXT record key of the realm marker.
@@ -26,10 +25,13 @@ const SECONDS_PER_DAY: u64 = 24 * 3600;
 /// The realm's nodes on the LAN, by announcement name.
 type FoundNodes = Arc<Mutex<BTreeMap<String, Vec<SocketAddr>>>>;
 
+/// Returns the realm's markers on a day. The first is announced, and all are accepted.
+pub(crate) type Markers = Arc<dyn Fn(u64) -> Vec<String> + Send + Sync>;
+
 /// Announces this node on the LAN and discovers others, until dropped.
 pub(crate) struct LanDiscovery {
     daemon: ServiceDaemon,
-    trust: Arc<TrustStore>,
+    markers: Markers,
     port: u16,
     /// This node's random mDNS instance name.
     name: String,
@@ -43,14 +45,14 @@ impl LanDiscovery {
     ///
     /// # Errors
     /// The reason why multicast DNS cannot be used here.
-    pub(crate) fn start(trust: Arc<TrustStore>, port: u16) -> Result<Self, String> {
+    pub(crate) fn start(markers: Markers, port: u16) -> Result<Self, String> {
         let daemon = ServiceDaemon::new().map_err(|error| error.to_string())?;
         let events = daemon.browse(SERVICE).map_err(|error| error.to_string())?;
         let found = FoundNodes::default();
         let name = format!("{:016x}", rand::random::<u64>());
         let nodes = Arc::clone(&found);
         let instance_name = name.clone();
-        let task_trust = Arc::clone(&trust);
+        let task_markers = Arc::clone(&markers);
         // The task exits with the daemon.
         tokio::spawn(async move {
             while let Ok(event) = events.recv_async().await {
@@ -58,7 +60,7 @@ impl LanDiscovery {
                     ServiceEvent::ServiceResolved(node)
                         if !node.fullname.starts_with(&instance_name) =>
                     {
-                        let addrs = addrs_of(&node, &task_trust);
+                        let addrs = addrs_of(&node, &task_markers);
                         let mut nodes = nodes.lock();
                         if addrs.is_empty() {
                             nodes.remove(&node.fullname);
@@ -71,12 +73,12 @@ impl LanDiscovery {
                 }
             }
         });
-        Ok(Self { daemon, trust, port, name, announced_marker: None, found })
+        Ok(Self { daemon, markers, port, name, announced_marker: None, found })
     }
 
     /// Returns the addresses of the discovered nodes. Re-announces this node when its marker changes.
     pub(crate) fn addrs(&mut self) -> Vec<SocketAddr> {
-        let marker = self.trust.policy.load().lan_markers(today()).into_iter().next();
+        let marker = (self.markers)(today()).into_iter().next();
         if self.announced_marker != marker {
             self.announced_marker = marker;
             if let Err(error) = self.announce() {
@@ -127,13 +129,12 @@ fn today() -> u64 {
 }
 
 /// Returns the addresses of an announced node, if it belongs to the realm.
-fn addrs_of(node: &ResolvedService, trust: &TrustStore) -> Vec<SocketAddr> {
+fn addrs_of(node: &ResolvedService, markers: &Markers) -> Vec<SocketAddr> {
     let marker = node.txt_properties.get_property_val_str(MARKER_KEY).unwrap_or_default();
     // Allow for clock skew.
     let today = today();
-    let policy = trust.policy.load();
-    let mut markers = (today.saturating_sub(1)..=today + 1).flat_map(|day| policy.lan_markers(day));
-    if !markers.any(|accepted| accepted == marker) {
+    let mut accepted = (today.saturating_sub(1)..=today + 1).flat_map(|day| markers(day));
+    if !accepted.any(|accepted| accepted == marker) {
         return Vec::new();
     }
     let is_usable = |ip: &IpAddr| match ip {

@@ -5,8 +5,30 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
-use super::attempt::{KnownAddrs, KnownMembers};
 use crate::identity::NodeId;
+
+/// The addresses of one seed or local node, with the node that last answered at each.
+pub(crate) type KnownAddrs = BTreeMap<SocketAddr, Option<NodeId>>;
+
+/// The live nodes among the known seeds and local nodes.
+#[derive(Debug)]
+pub(crate) struct KnownMembers {
+    pub(crate) me: NodeId,
+    pub(crate) nodes: BTreeSet<NodeId>,
+    pub(crate) addrs: BTreeSet<SocketAddr>,
+}
+
+impl KnownMembers {
+    /// Returns whether a member is at this address: its record contains the address, or it answered
+    /// there. This node itself counts as a member.
+    pub(crate) fn is_at(&self, addr: SocketAddr, last_responder: Option<NodeId>) -> bool {
+        self.addrs.contains(&addr) || last_responder.is_some_and(|node| self.knows(&node))
+    }
+
+    pub(super) fn knows(&self, node: &NodeId) -> bool {
+        *node == self.me || self.nodes.contains(node)
+    }
+}
 
 /// What the record of another member says.
 #[derive(Clone, Copy, Debug)]

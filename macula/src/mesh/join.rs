@@ -40,11 +40,12 @@ use super::base::reporter::Reporter;
 use super::own_record::RecordPublisher;
 use crate::identity::NodeId;
 use crate::incidents::{IncidentCause, IncidentKind};
-use crate::join::attempt::{JoinAttemptResult, JoinRetries, KnownAddrs, KnownMembers};
+use crate::join::attempt::{JoinAttemptResult, JoinRetries};
 #[cfg(feature = "lan")]
 use crate::join::lan::LanDiscovery;
 use crate::join::local::peers::LocalDiscovery;
 use crate::join::provisional::MarkedPeers;
+use crate::join::seed_census::{KnownAddrs, KnownMembers};
 use crate::join::seeds::list::SeedLists;
 use crate::join::seeds::resolve::NameResolver;
 use crate::join::{Seed, SeedError};

@@ -280,7 +280,8 @@ fn discovery_sources(
 #[cfg(feature = "lan")]
 fn start_lan_discovery(local: &LocalNode) -> Option<LanDiscovery> {
     let port = local.endpoint.local_addr().ok()?.port();
-    LanDiscovery::start(Arc::clone(&local.trust), port)
+    let trust = Arc::clone(&local.trust);
+    LanDiscovery::start(Arc::new(move |day| trust.policy.load().lan_markers(day)), port)
         .inspect_err(|error| {
             tracing::warn!(target: "macula::mesh::start", %error, "cannot start LAN discovery");
         })

@@ -21,6 +21,7 @@ use super::revocation::{Entry, MAX_REVOCATIONS, RevocationSet};
 use super::{Certificate, CertificateError, RevokeError, Role, samples, unix_seconds};
 use crate::error::StartError;
 use crate::identity::{CookieError, NodeId};
+use crate::trust::files::sources::MissingCookie;
 
 const NODE: Statement<'_> = Statement::NodeKey(NodeId::from_bytes([1; 32]));
 const DAY: Duration = Duration::from_secs(24 * 3600);
@@ -280,21 +281,32 @@ proptest! {
 }
 
 /// Returns the number of cluster secrets of a node with these environment variables.
-fn count_cookies(dir: &Path, is_hidden: bool, env: &[(&str, &str)]) -> Result<usize, StartError> {
+fn count_cookies(
+    dir: &Path,
+    missing: MissingCookie,
+    env: &[(&str, &str)],
+) -> Result<usize, StartError> {
     let env = |name: &str| env.iter().find(|it| it.0 == name).map(|it| it.1.into());
     let settings = TrustSettings::default();
-    Ok(TrustSources::resolve(settings, ("shop", is_hidden), Some(dir), env)?.read_cookies()?.len())
+    Ok(TrustSources::resolve(settings, "shop", missing, Some(dir), env)?.read_cookies()?.len())
 }
 
 #[test]
 fn only_a_member_without_certificates_creates_a_cookie() {
     let dir = tempfile::tempdir().unwrap();
-    let missing = count_cookies(dir.path(), true, &[]).unwrap_err();
+    let missing = count_cookies(dir.path(), MissingCookie::Fail, &[]).unwrap_err();
     assert_matches!(missing, StartError::Cookie(CookieError::Missing { .. }), "{missing}");
-    assert_eq!(count_cookies(dir.path(), false, &[("MACULA_CERTS", "certs")]).unwrap(), 0);
+    assert_eq!(
+        count_cookies(dir.path(), MissingCookie::Create, &[("MACULA_CERTS", "certs")]).unwrap(),
+        0
+    );
     assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
-    assert_eq!(count_cookies(dir.path(), false, &[]).unwrap(), 1);
-    assert_eq!(count_cookies(dir.path(), true, &[("MACULA_ACCEPTED_COOKIE", "new")]).unwrap(), 2);
+    assert_eq!(count_cookies(dir.path(), MissingCookie::Create, &[]).unwrap(), 1);
+    assert_eq!(
+        count_cookies(dir.path(), MissingCookie::Fail, &[("MACULA_ACCEPTED_COOKIE", "new")])
+            .unwrap(),
+        2
+    );
 }
 
 #[test]
@@ -303,7 +315,7 @@ fn certificates_and_a_cookie_need_the_switch() {
     let count = |cookie, switch| {
         let env =
             [("MACULA_CERTS", "certs"), ("MACULA_COOKIE", cookie), ("MACULA_ALLOW_COOKIE", switch)];
-        count_cookies(dir.path(), false, &env).map_err(|error| error.to_string())
+        count_cookies(dir.path(), MissingCookie::Create, &env).map_err(|error| error.to_string())
     };
     assert_eq!([count("old", "1"), count("old", "0"), count("", "")], [Ok(1), Ok(0), Ok(0)]);
     assert!(count("old", "").unwrap_err().contains("both certificates and a cluster secret"));
@@ -319,6 +331,7 @@ fn required_policy_applies_to_a_node_with_a_token() {
     .unwrap();
     let settings = TrustSettings { token: Some(token), ..TrustSettings::default() };
     let env = |name: &str| (name == "MACULA_REQUIRE_POLICY").then(|| "1".into());
-    let sources = TrustSources::resolve(settings, ("sample", true), None, env).unwrap();
+    let sources =
+        TrustSources::resolve(settings, "sample", MissingCookie::Fail, None, env).unwrap();
     assert!(sources.read_access_policy(None).unwrap_err().to_string().contains("a token has none"));
 }

@@ -23,9 +23,11 @@ use nebula_util::collect::CollectMap as _;
 use nebula_util::probing;
 use nebula_util::text::Safe;
 use serde::Serialize;
-use serde::de::{DeserializeOwned, IgnoredAny};
+use serde::de::DeserializeOwned;
 
 use crate::cbor::{self, CborToken};
+use crate::read::notes;
+use crate::read::split::{Entry, entries, items, map_content, split_head};
 use crate::write::{HIDDEN_FIELDS, Marks, write, write_all_fields, write_marked};
 use crate::{Format, read};
 
@@ -66,7 +68,6 @@ impl fmt::Display for DroppedField {
 thread_local! {
     /// Whether this thread is inside [`watch`], and has found nothing yet.
     static IS_WATCHING: Cell<bool> = const { Cell::new(false) };
-    static IS_SUSPECT: Cell<bool> = const { Cell::new(false) };
     static IS_STRICT: Cell<bool> = const { Cell::new(false) };
     static FIRST_DROPPED: RefCell<Option<DroppedField>> = const { RefCell::new(None) };
 }
@@ -88,14 +89,9 @@ pub fn strict_if<T>(is_strict: bool, decode: impl FnOnce() -> T) -> T {
     decoded
 }
 
-/// Marks the value that is being decoded as one that may have dropped a field.
-pub(crate) fn mark_suspect() {
-    IS_SUSPECT.set(true);
-}
-
 /// Checks `value`, which was just decoded from the CBOR `sent`.
 pub(crate) fn check<T: DeserializeOwned + Serialize>(value: &T, sent: &[u8]) {
-    if IS_SUSPECT.take() && IS_WATCHING.get() {
+    if notes::take_suspect() && IS_WATCHING.get() {
         let is_unchanged = || {
             let mut reencoded = Vec::with_capacity(sent.len());
             write(value, Format::Cbor, &mut reencoded).is_ok() && reencoded == sent
@@ -144,9 +140,6 @@ fn compare(sent: &[u8], encode: &dyn Fn() -> Option<Vec<u8>>, decode: Decode) {
         IS_WATCHING.set(false);
     }
 }
-
-/// The encoded key and value of a map entry.
-type Entry<'b> = (&'b [u8], &'b [u8]);
 
 /// Compares an input with what the type has kept of it.
 struct Comparison<'b> {
@@ -348,32 +341,6 @@ impl<'b> Comparison<'b> {
     }
 }
 
-pub(crate) fn split_head(mut value: &[u8]) -> Option<(CborToken<'_>, &[u8])> {
-    Some((cbor::take(&mut value).ok()?, value))
-}
-
-/// Returns the entries of a map, without its head and its end marker.
-fn map_content(map: &[u8]) -> Option<&[u8]> {
-    match split_head(map)? {
-        (CborToken::Map(None), content) => content.strip_suffix(&[cbor::BREAK]),
-        (_, content) => Some(content),
-    }
-}
-
-/// Splits the content of a list or a map into its values.
-pub(crate) fn items(mut content: &[u8]) -> impl Iterator<Item = &[u8]> {
-    std::iter::from_fn(move || {
-        content.first().filter(|head| **head != cbor::BREAK)?;
-        let (IgnoredAny, rest) = read::take(content, Format::Cbor).ok()?;
-        content.split_off(..content.len() - rest.len())
-    })
-}
-
-pub(crate) fn entries(content: &[u8]) -> impl Iterator<Item = Entry<'_>> {
-    let mut items = items(content);
-    std::iter::from_fn(move || Some((items.next()?, items.next()?)))
-}
-
 fn field_name(key: &[u8]) -> Option<String> {
     let (CborToken::Text(name), _) = split_head(key)? else { return None };
     name.get(..name.floor_char_boundary(MAX_NAME_BYTES)).map(str::to_owned)
@@ -404,7 +371,7 @@ mod shortcut_tests {
         let mut bytes = Vec::new();
         write(&sent, Format::Cbor, &mut bytes).unwrap();
         read::take::<T>(&bytes, Format::Cbor).unwrap();
-        IS_SUSPECT.take()
+        notes::take_suspect()
     }
 
     #[test]

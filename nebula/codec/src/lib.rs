@@ -16,9 +16,10 @@
 
 #![cfg_attr(not(test), warn(clippy::let_underscore_must_use, clippy::unused_result_ok))]
 
+mod buffers;
 pub mod cbor;
 pub mod dropped_fields;
-pub(crate) mod error;
+mod error;
 pub mod keys;
 pub mod read;
 pub mod shape;

@@ -1,5 +1,4 @@
 mod fast_paths;
-#[cfg(test)]
 mod generated;
 mod shapes;
 

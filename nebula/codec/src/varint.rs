@@ -3,7 +3,7 @@
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
 use crate::cbor::take_array;
-use crate::read::ReadError;
+use crate::error::ReadError;
 
 /// The continuation bit of each byte.
 const CONTINUATION_BITS: u64 = 0x8080_8080_8080_8080;

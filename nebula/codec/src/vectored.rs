@@ -8,8 +8,8 @@ use std::cell::{Cell, RefCell};
 use bytes::Bytes;
 use nebula_util::discard::Discard as _;
 
+use crate::buffers::{MAX_ARENA_BYTES, copy_to_arena, encode_with};
 use crate::size_limit;
-use crate::wire::{MAX_ARENA_BYTES, copy_to_arena, encode_with};
 
 /// The minimum length of a byte string that is not copied.
 const MIN_SHARED_BYTES: usize = 16 << 10;

@@ -96,7 +96,10 @@ fn the_generated_sel_knows_the_nodes() {
         let tokens: TokenStream = source.parse().unwrap();
         sel(quote!([::nebula] #TWO #tokens)).to_string()
     };
-    assert_eq!(of("&db !@web"), expand::sel("&db !@web".parse().unwrap()).to_string());
+    assert_eq!(
+        of("&db !@web"),
+        crate::placement::sel::expand("&db !@web".parse().unwrap()).to_string()
+    );
     assert!(of("&webb").contains("did you mean `web`?"));
     assert!(of("&db &web").contains("no configured node matches `&db &web`"));
 }

@@ -10,19 +10,17 @@ mod method;
 mod missing_api;
 mod transparent;
 
-use macula_selector::Selector;
 use proc_macro2::TokenStream;
 use quote::quote;
 use syn::spanned::Spanned as _;
 use syn::{Item, Path, TraitItem};
 
 use self::bounds::BoundChecks;
-use crate::placement::selector;
 use crate::recover::{CompileErrors, respan};
 use crate::service::model::ServiceTrait;
 use crate::service::read::read_service;
 use crate::service::{check, model};
-use crate::{attributes, recover, syntax};
+use crate::{attributes, recover};
 
 /// `#[service(args)] item`.
 pub(crate) fn service(args: TokenStream, item: TokenStream) -> TokenStream {
@@ -94,30 +92,6 @@ fn mark_imports_used(paths: &[Path]) -> TokenStream {
         quote!(const _: () = { #fallback use #path as _; };)
     });
     uses.collect()
-}
-
-/// `sel!(tokens)`.
-pub(crate) fn sel(tokens: TokenStream) -> TokenStream {
-    let (krate, tokens) = match syntax::split_crate_path(tokens) {
-        Ok(parts) => parts,
-        Err(error) => return selector(&TokenStream::new(), Err(error)),
-    };
-    selector(&krate, selector::from_tokens(tokens).map(|parsed| parsed.selector))
-}
-
-/// Generates the expression for a parsed selector.
-pub(crate) fn selector(krate: &TokenStream, parsed: syn::Result<Selector>) -> TokenStream {
-    match parsed.map(|selector| selector.to_string()) {
-        Ok(text) => quote! {{
-            static SELECTOR: ::std::sync::LazyLock<#krate::Selector> =
-                ::std::sync::LazyLock::new(|| #krate::__private::parse_selector(#text));
-            ::core::clone::Clone::clone(&*SELECTOR)
-        }},
-        Err(error) => {
-            let error = error.to_compile_error();
-            quote!({ #error })
-        }
-    }
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ use quote::quote;
 
 use self::faults::faults;
 use super::*;
+use crate::placement::sel;
 
 /// The formatted expansion of a trait.
 fn expanded(args: TokenStream, item: TokenStream) -> String {
@@ -300,7 +301,7 @@ fn no_input_panics() {
                     service(args, tokens.clone());
                 }
             }
-            sel(tokens.clone());
+            sel::expand(tokens.clone());
             recover::api_outside_service(tokens);
         }
     }
@@ -308,9 +309,9 @@ fn no_input_panics() {
 
 #[test]
 fn selector_is_constructed_once() {
-    let text = sel(quote!(&db | !@"a@h")).to_string();
+    let text = sel::expand(quote!(&db | !@"a@h")).to_string();
     assert!(text.contains("parse_selector (\"&db | !@\\\"a@h\\\"\")"), "{text}");
-    assert!(sel(quote!(db)).to_string().contains("compile_error"));
+    assert!(sel::expand(quote!(db)).to_string().contains("compile_error"));
 }
 
 #[test]

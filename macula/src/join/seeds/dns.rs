@@ -1,21 +1,21 @@
 //! SRV lookups on the system's name servers, using `hickory-resolver`.
 
 use std::io;
+use std::time::Duration;
 
 use hickory_resolver::TokioResolver;
 use hickory_resolver::proto::rr::{Name, RData};
 
-use super::resolve::SRV_TIMEOUT;
 use super::seed::SrvRecord;
 
 /// Returns the SRV records of a service. The configuration of the system is read each time, because
 /// the name servers change when a machine moves to another network.
-pub(crate) async fn srv_records(name: &str) -> io::Result<Vec<SrvRecord>> {
+pub(crate) async fn srv_records(name: &str, timeout: Duration) -> io::Result<Vec<SrvRecord>> {
     let mut builder = TokioResolver::builder_tokio().map_err(io::Error::other)?;
     let options = builder.options_mut();
     options.cache_size = 0;
     // Leaves time for one retry after a lost packet.
-    options.timeout = SRV_TIMEOUT / 2;
+    options.timeout = timeout / 2;
     options.attempts = 2;
     query_srv(&builder.build().map_err(io::Error::other)?, name).await
 }

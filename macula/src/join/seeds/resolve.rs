@@ -25,7 +25,7 @@ use crate::text::Safe;
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 /// The part of `LOOKUP_TIMEOUT` for the SRV query. Some servers never answer queries for unknown
 /// names.
-pub(crate) const SRV_TIMEOUT: Duration = Duration::from_millis(2500);
+const SRV_TIMEOUT: Duration = Duration::from_millis(2500);
 /// The part of `LOOKUP_TIMEOUT` for resolving SRV targets, and how many are resolved concurrently.
 /// Each lookup may need a thread.
 const HOSTS_TIMEOUT: Duration = Duration::from_millis(2400);
@@ -112,7 +112,7 @@ impl NameResolver for SystemResolver {
 
     #[cfg(feature = "dns")]
     fn srv_records<'a>(&'a self, name: &'a str) -> ResolveFuture<'a, Vec<SrvRecord>> {
-        Box::pin(super::dns::srv_records(name))
+        Box::pin(super::dns::srv_records(name, SRV_TIMEOUT))
     }
 
     #[cfg(not(feature = "dns"))]

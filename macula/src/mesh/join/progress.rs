@@ -16,10 +16,10 @@ use tokio::time::Instant;
 
 use super::{JoinTarget, JoinTask};
 use crate::join::Tried;
-use crate::join::attempt::KnownMembers;
 use crate::join::isolation::Isolation;
 use crate::join::local::peers::LocalDiscovery;
 use crate::join::provisional::PROVISIONAL_TIMEOUT;
+use crate::join::seed_census::KnownMembers;
 use crate::join::seed_census::{PeerMark, SeedCensus};
 use crate::mesh::base::join_status::JoinStage;
 

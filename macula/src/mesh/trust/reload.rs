@@ -22,7 +22,7 @@ use crate::rpc::Service;
 use crate::text::Safe;
 use crate::trust::access::AccessPolicy;
 use crate::trust::files::folder::CertFolder;
-use crate::trust::files::sources::{TrustSources, absolute};
+use crate::trust::files::sources::{MissingCookie, TrustSources, absolute};
 use crate::trust::policy::TrustPolicy;
 use crate::trust::revocation::{Entry, RevocationSet};
 use crate::trust::store::TrustStore;
@@ -136,9 +136,10 @@ fn resolve_sources(settings: &mut Settings) -> Result<TrustSources, StartError> 
     trust.ignores_certs_in_env |= !is_real_network;
     let default_dir = || default_config_dir().filter(|_| is_real_network || !has_explicit_certs);
     let config_dir = settings.config_dir.clone().or_else(default_dir);
-    let node = (&*settings.realm, settings.is_hidden());
+    let missing = if settings.is_hidden() { MissingCookie::Fail } else { MissingCookie::Create };
     let env = |name: &str| std::env::var_os(name);
-    let mut sources = TrustSources::resolve(trust, node, config_dir.as_deref(), env)?;
+    let mut sources =
+        TrustSources::resolve(trust, &settings.realm, missing, config_dir.as_deref(), env)?;
     let stem = match &settings.identity {
         KeySource::File(key_file) => Some(key_file.clone()),
         _ => config_dir.map(|dir| dir.join(&settings.realm)),

@@ -217,7 +217,7 @@ fn read_bundle(path: &Path) -> Result<CaBundle, TrustError> {
     let text = read_text(path, MAX_FILE_BYTES)?.ok_or_else(|| missing(path))?;
     let mut bundle = CaBundle::new(&parse_certificates(path, &text)?)
         .map_err(|error| invalid(path, format!("cannot parse a CA certificate: {error}")))?;
-    bundle.has_crl = text.lines().any(|line| line == "-----BEGIN X509 CRL-----");
+    bundle.has_crl = text.lines().any(|line| line.starts_with("-----BEGIN X509 CRL-----"));
     Ok(bundle)
 }
 

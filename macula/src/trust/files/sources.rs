@@ -15,9 +15,8 @@ use super::folder::{
     CA_FILE, CHAIN_FILE, CertFolder, KEY_FILE, MAX_FILE_BYTES, REVOCATIONS_FILE, invalid,
 };
 use super::{revocation_file, token};
-use crate::error::StartError;
 use crate::identity::realm::check_name;
-use crate::identity::{Cookie, CookieError, Realm};
+use crate::identity::{Cookie, CookieError, Realm, RealmNameError};
 use crate::trust::access::{AccessPolicy, load};
 use crate::trust::certificates::signed::CertificateRules;
 use crate::trust::{Certificate, CertificateError, Token, TrustError};
@@ -74,6 +73,14 @@ pub struct TrustSettings {
     pub ignores_certs_in_env: bool,
 }
 
+/// What a node without certificates does if its realm has no cookie file.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum MissingCookie {
+    Create,
+    /// A hidden node can only join an existing cluster.
+    Fail,
+}
+
 /// Where the secrets and certificates of a node come from.
 #[derive(Debug, Default)]
 pub(crate) struct TrustSources {
@@ -87,6 +94,17 @@ pub(crate) struct TrustSources {
     pub(crate) revocations: Option<PathBuf>,
 }
 
+/// Why the sources cannot be resolved.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum SourceError {
+    #[error(transparent)]
+    Cookie(#[from] CookieError),
+    #[error(transparent)]
+    Realm(#[from] RealmNameError),
+    #[error(transparent)]
+    Trust(#[from] TrustError),
+}
+
 #[derive(Debug, Default)]
 enum CookieSource {
     #[default]
@@ -96,27 +114,30 @@ enum CookieSource {
 }
 
 impl TrustSources {
-    /// Resolves the sources. Unless the node is hidden or has certificates, a missing cookie file
-    /// is created.
+    /// Resolves the sources. A setting overrides its environment variable.
     pub(crate) fn resolve(
         settings: TrustSettings,
-        (realm, is_hidden): (&str, bool),
+        realm: &str,
+        missing_cookie: MissingCookie,
         config_dir: Option<&Path>,
         env: impl Fn(&str) -> Option<OsString>,
-    ) -> Result<Self, StartError> {
+    ) -> Result<Self, SourceError> {
         let non_empty = |name| env(name).filter(|value| !value.is_empty());
         let certs_env = |name| non_empty(name).filter(|_| !settings.ignores_certs_in_env);
         let in_env = certs_env(REQUIRE_POLICY_ENV).map(parse_bool).transpose().map_err(|_| {
             TrustError::PolicyRequired(format!("{REQUIRE_POLICY_ENV} must be 1 or 0"))
         })?;
         let requires_policy = settings.require_policy.or(in_env).unwrap_or(false);
+
         if let token @ Some(_) = settings.token {
             return Ok(Self { realm: realm.to_owned(), token, requires_policy, ..Self::default() });
         }
+
         let certs = settings.certs.or_else(|| certs_env(CERTS_ENV).map(PathBuf::from));
         let certs = certs.map(absolute);
         let mut sources =
             Self { realm: realm.to_owned(), certs, requires_policy, ..Self::default() };
+
         // A secret may contain arbitrary bytes.
         let to_cookie = |value: OsString| Cookie::new(value.into_encoded_bytes());
         let uses_env = settings.cookie.is_none()
@@ -136,13 +157,15 @@ impl TrustSources {
             }
             (None, None) => {
                 let file = file()?;
-                if !is_hidden && !file.exists() {
+                if missing_cookie == MissingCookie::Create && !file.exists() {
                     Cookie::resolve(None, realm, None, config_dir)?;
                 }
                 CookieSource::File(file)
             }
         };
         check_name(realm)?;
+
+        // A forgotten secret beside certificates would still admit its holders.
         if sources.certs.is_some() {
             let allow_cookie = certs_env(ALLOW_COOKIE_ENV).map(parse_bool).transpose()?;
             match (settings.allow_cookie.or(allow_cookie), &sources.cookie) {
@@ -154,6 +177,7 @@ impl TrustSources {
                 (None, _) => return Err(TrustError::UnexpectedCookie(origin.to_owned()).into()),
             }
         }
+
         let accepted =
             non_empty(ACCEPTED_COOKIE_ENV).filter(|_| uses_env).map(to_cookie).transpose()?;
         sources.accepted_cookie = match (&sources.cookie, settings.accepted_cookie.or(accepted)) {

@@ -10,8 +10,8 @@ use super::raw_json::RAW_VALUE;
 use super::{ReadError, Result, ValueReader};
 use crate::Format;
 use crate::cbor::{self, CborToken, take_array, unexpected};
+use crate::read::notes;
 use crate::read::probe::samples::TypeKind;
-use crate::shape::unread_fields;
 
 /// Scalars. `$fast` is inlined, and reads valid postcard. If it returns `None`, it has consumed
 /// nothing, and a function that all fields of the type share handles CBOR, probing and errors.
@@ -286,7 +286,7 @@ impl<'de> Deserializer<'de> for &mut ValueReader<'de> {
     }
 
     fn deserialize_ignored_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
-        unread_fields::note_unknown(self.bytes.len());
+        notes::note_unknown(self.bytes.len());
         // The parts of an ignored value do not count.
         let ignored_entries = self.ignored_entries + 1;
         let value = self.deserialize_any(visitor);

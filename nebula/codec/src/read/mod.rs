@@ -9,10 +9,12 @@
 
 mod deserializer;
 mod entries;
+pub(crate) mod notes;
 mod packed;
 pub(crate) mod probe;
 mod raw_json;
 mod scalars;
+pub(crate) mod split;
 mod visitors;
 
 use std::any::type_name;
@@ -21,12 +23,11 @@ use std::mem::ManuallyDrop;
 use serde::de::{DeserializeOwned, Error as _, Expected, Visitor};
 
 use self::entries::EntryReader;
+use self::probe::TypeProbe;
+use self::probe::samples::TypeKind;
 use crate::cbor::{self, CborToken, unexpected};
 pub use crate::error::ReadError;
-use crate::read::probe::TypeProbe;
-use crate::read::probe::samples::TypeKind;
-use crate::shape::unread_fields;
-use crate::{Format, MAX_DEPTH, dropped_fields};
+use crate::{Format, MAX_DEPTH};
 
 /// The maximum number of zero-byte elements in a message.
 const MAX_EMPTY_ELEMENTS: usize = 4096;
@@ -245,9 +246,9 @@ impl<'de> ValueReader<'de> {
             .inspect_err(|error| self.note_failed_struct(type_name::<V>(), start, error))?;
         let ignored_entries = std::mem::replace(&mut self.ignored_entries, outer_ignored_entries);
         if ignored_entries > 0 {
-            unread_fields::note_struct(type_name::<V>(), start);
+            notes::note_struct(type_name::<V>(), start);
             if length.is_none_or(|length| length < name_count + ignored_entries) {
-                dropped_fields::mark_suspect();
+                notes::mark_suspect();
             }
         }
         Ok(value)
@@ -256,9 +257,9 @@ impl<'de> ValueReader<'de> {
     #[cold]
     fn note_failed_struct(&self, visitor: &'static str, start: usize, error: &ReadError) {
         if error.is_unknown_field() {
-            unread_fields::note_unknown(self.bytes.len());
+            notes::note_unknown(self.bytes.len());
         }
-        unread_fields::note_struct(visitor, start);
+        notes::note_struct(visitor, start);
     }
 
     /// Decodes the number of entries of a map in CBOR.
@@ -277,7 +278,7 @@ impl<'de> ValueReader<'de> {
         visitor: V,
     ) -> Result<V::Value> {
         if visitors::may_buffer_fields::<V>() {
-            dropped_fields::mark_suspect();
+            notes::mark_suspect();
         }
         self.read_map(length, visitor)
     }

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use nebula_util::fnv::{FNV_OFFSET, fnv1a};
 
 use crate::cbor::{self, CborToken};
-use crate::dropped_fields::{entries, items, split_head};
+use crate::read::split::{entries, items, split_head};
 
 /// The maximum number of tuples that are shortened for one type.
 const MAX_TUPLES: usize = 256;

@@ -6,40 +6,11 @@
 //! Names also differ with `rename(serialize = .., deserialize = ..)`, which works only by position.
 //! The two cases differ in their samples: a field that is never read always has its default.
 
-use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 
-use nebula_util::probing;
-
 use crate::cbor::CborToken;
-use crate::dropped_fields::{entries, items, split_head};
-
-/// Identifies a struct.
-type VisitorName = &'static str;
-
-thread_local! {
-    /// Whether this thread is decoding a sample for [`UnknownFields`].
-    static IS_TRACING: Cell<bool> = const { Cell::new(false) };
-    /// The values of unknown fields in that sample, by their distance from its end.
-    static UNKNOWN: RefCell<BTreeMap<usize, Option<VisitorName>>> = const { RefCell::new(BTreeMap::new()) };
-}
-
-/// Notes that the value of an unknown field starts `distance` bytes before the end of the input.
-pub(crate) fn note_unknown(distance: usize) {
-    if IS_TRACING.get() {
-        UNKNOWN.with_borrow_mut(|unknown| _ = unknown.entry(distance).or_default());
-    }
-}
-
-/// Notes the end of the struct that started at `distance`. It owns the unknown fields since then,
-/// except for those of nested structs.
-pub(crate) fn note_struct(visitor: VisitorName, distance: usize) {
-    if IS_TRACING.get() {
-        UNKNOWN.with_borrow_mut(|unknown| {
-            unknown.range_mut(..distance).for_each(|(_, owner)| _ = owner.get_or_insert(visitor));
-        });
-    }
-}
+use crate::read::notes::{VisitorName, trace_unknown};
+use crate::read::split::{entries, items, split_head};
 
 /// The fields that a type has written under a name that it does not read, each with its value
 /// unless that has varied.
@@ -49,10 +20,7 @@ pub(crate) struct UnknownFields(BTreeMap<(VisitorName, Vec<u8>), Option<Vec<u8>>
 impl UnknownFields {
     /// Adds a sample in CBOR, which `read` decodes.
     pub(crate) fn add(&mut self, sample: &[u8], read: fn(&[u8])) {
-        IS_TRACING.set(true);
-        probing::catch(|| read(sample));
-        IS_TRACING.set(false);
-        let unknown = UNKNOWN.take();
+        let unknown = trace_unknown(|| read(sample));
         if !unknown.is_empty() {
             self.add_fields(sample, &|value| {
                 *unknown.get(&(sample.len() - sample.element_offset(value.first()?)?))?

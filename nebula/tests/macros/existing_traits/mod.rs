@@ -6,6 +6,7 @@ mod borrowed;
 mod errors;
 mod futures;
 mod gateway;
+mod never;
 mod own_types;
 mod raw_json;
 mod streams;
