@@ -46,7 +46,7 @@ pub fn from_toml(text: &str) -> Result<NodeTags, TopologyError> {
         let excerpt = text.get(span.clone()).unwrap_or_default().trim();
         let line = text.lines().nth(text.get(..span.start).unwrap_or(text).matches('\n').count());
         let has_odd_space =
-            |line: &str| line.contains(|it: char| it.is_whitespace() && !it.is_ascii());
+            |line: &str| line.contains(|c: char| c.is_whitespace() && !c.is_ascii());
         let reason = if line.is_some_and(has_odd_space) {
             format!("{}; the line has a no-break space or a similar character", error.message())
         } else if excerpt.is_empty() {

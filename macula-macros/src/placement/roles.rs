@@ -64,7 +64,7 @@ fn parse_role_names(
             _ => None,
         };
         let unquoted =
-            || Some(SourceText::new(entry).ok()?.text).filter(|it| it.chars().all(is_bare));
+            || Some(SourceText::new(entry).ok()?.text).filter(|text| text.chars().all(is_bare));
         let text = text.or_else(unquoted).unwrap_or_default();
         let error = match text.as_str() {
             "" => Some(

@@ -54,7 +54,7 @@ impl SpannedSelector {
             SelectorExpr::Tag(name) | SelectorExpr::Node(name) => {
                 let spanned = self.names.iter().find(|spanned| spanned.clause == *clause);
                 let feature =
-                    LitStr::new(name, spanned.map_or_else(Span::call_site, |it| it.end_span));
+                    LitStr::new(name, spanned.map_or_else(Span::call_site, |token| token.end_span));
                 return quote!(feature = #feature);
             }
             SelectorExpr::Any => (quote!(all), &[][..]),
@@ -118,7 +118,7 @@ impl SourceText {
                 TokenTree::Ident(ident) => self.push(&ident.unraw().to_string(), ident.span()),
                 other => {
                     let text =
-                        string_literal(other).map_or_else(|| other.to_string(), |it| quoted(&it));
+                        string_literal(other).map_or_else(|| other.to_string(), |text| quoted(&text));
                     self.push(&text, other.span());
                 }
             }

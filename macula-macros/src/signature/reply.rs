@@ -149,7 +149,7 @@ fn check_error(error: &Type, errors: &mut CompileErrors) {
         let is_rejected = match ty {
             Type::Path(path) => sendable::reject_self(path, "an error", errors),
             Type::Reference(reference)
-                if reference.lifetime.as_ref().is_some_and(|it| it.ident == "static") =>
+                if reference.lifetime.as_ref().is_some_and(|lifetime| lifetime.ident == "static") =>
             {
                 false
             }

@@ -93,7 +93,7 @@ fn report_opaque_type(opaque: &TypeImplTrait, subject: &str, errors: &mut Compil
 pub(super) fn reject_self(path: &TypePath, subject: &str, errors: &mut CompileErrors) -> bool {
     const REPLACE: &str = "replace `Self` with a concrete type";
     let is_container =
-        |name: &Ident| ["Option", "Vec", "Box", "Arc", "Result"].iter().any(|it| name == it);
+        |name: &Ident| ["Option", "Vec", "Box", "Arc", "Result"].iter().any(|container| name == container);
     let advice = if let Some(name) = associated_name(path) {
         let is_stream = name.to_string().ends_with("Stream");
         let example = if is_stream { "BoxStream<'static, Result<T, E>>" } else { "String" };

@@ -212,7 +212,7 @@ impl DirectoryReplica {
     /// Returns the records of serving nodes that have not been seen as members so far.
     pub(crate) fn unconfirmed(&self) -> impl Iterator<Item = &NodeRecord> {
         let rows = self.rows.values().filter(|row| !row.was_member);
-        rows.map(|row| &**row.signed.record()).filter(|it| it.status == NodeStatus::Serving)
+        rows.map(|row| &**row.signed.record()).filter(|record| record.status == NodeStatus::Serving)
     }
 
     /// Iterates over all records, sorted by node.

@@ -175,7 +175,7 @@ pub(crate) fn has_credentials(connection: &quinn::Connection) -> bool {
 fn has_protocol(connection: &quinn::Connection, protocols: [&[u8]; 2]) -> bool {
     let data = connection.handshake_data();
     let data = data.and_then(|data| data.downcast::<HandshakeData>().ok());
-    data.and_then(|data| data.protocol).is_some_and(|it| protocols.contains(&&it[..]))
+    data.and_then(|data| data.protocol).is_some_and(|protocol| protocols.contains(&&protocol[..]))
 }
 
 /// Returns the id of the peer, or `None` before the handshake is complete. The handshake checks the

@@ -32,7 +32,7 @@ macro_rules! named_enum {
 
         impl From<String> for $enum {
             fn from(name: String) -> Self {
-                Self::ALL.iter().copied().find(|it| it.name() == name).unwrap_or(Self::Other)
+                Self::ALL.iter().copied().find(|variant| variant.name() == name).unwrap_or(Self::Other)
             }
         }
 

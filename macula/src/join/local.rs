@@ -31,7 +31,6 @@ use std::path::{Path, PathBuf};
 use nebula_util::collect::CollectMap as _;
 use nebula_util::discard::Discard as _;
 
-use self::program_file;
 use crate::disk;
 use crate::identity::file::{create_private_dir, failed, user_id};
 use crate::identity::realm::{DEFAULT_REALM, RealmNameError, check_name};

@@ -166,7 +166,7 @@ impl MembershipMachine {
     fn forward_timer(&mut self, timer: Timer<Member>) {
         // Nothing about a node outlives its entry in the member table.
         if let Timer::RemoveDown(member) = &timer
-            && self.state_of(member).is_some_and(|it| it.state() == foca::State::Down)
+            && self.state_of(member).is_some_and(|claim| claim.state() == foca::State::Down)
         {
             self.claims.forget(&member.id);
             self.inbox.lock().newest.remove(&member.id);

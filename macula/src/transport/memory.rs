@@ -313,7 +313,7 @@ impl MemoryNetworkState {
         let arrivals = path.next(&faults, bytes, Instant::now());
         if self.cuts.contains(&direction)
             || !self.flows.forwards(direction, datagram)
-            || [from, to].iter().any(|it| self.udp_blocked.contains(it))
+            || [from, to].iter().any(|addr| self.udp_blocked.contains(addr))
         {
             return None;
         }

@@ -45,7 +45,7 @@ pub(crate) fn credentials() -> Vec<Vec<u8>> {
 }
 
 pub(crate) fn spiffe_id(bytes: &[u8]) {
-    let Some(id) = str::from_utf8(bytes).ok().and_then(|it| it.parse::<SpiffeId>().ok()) else {
+    let Some(id) = str::from_utf8(bytes).ok().and_then(|text| text.parse::<SpiffeId>().ok()) else {
         return;
     };
     let text = id.to_string();
@@ -82,9 +82,9 @@ pub(crate) fn policy(bytes: &[u8]) {
     match (parse_policy(bytes), crate::text::decode(bytes)) {
         (Ok(policy), Ok(text)) => {
             let commented = parse_policy(format!("{text}\n# A comment.").as_bytes());
-            assert_eq!(commented.map(|it| it.status), Ok(policy.status));
+            assert_eq!(commented.map(|policy| policy.status), Ok(policy.status));
         }
-        (parsed, _) => assert!(parsed.is_err_and(|it| it.starts_with("line ")), "it names no line"),
+        (parsed, _) => assert!(parsed.is_err_and(|error| error.starts_with("line ")), "it names no line"),
     }
 }
 
@@ -98,26 +98,26 @@ pub(crate) fn token(bytes: &[u8]) {
         if let Ok(token) = text.parse::<Token>() {
             let id = token.certificate().id.to_string();
             assert_eq!(id, "spiffe://cluster.local/nebula/sample/leaf/till-7/eu", "it is forged");
-            assert!(token.expose().parse::<Token>().is_ok_and(|it| it.seeds() == token.seeds()));
+            assert!(token.expose().parse::<Token>().is_ok_and(|token| token.seeds() == token.seeds()));
         }
     }
 }
 
 pub(crate) fn tokens() -> Vec<Vec<u8>> {
     let text = to_text(TOKEN);
-    assert!(text.parse::<Token>().is_ok_and(|it| it.seeds() == ["hubs.example:443"]));
+    assert!(text.parse::<Token>().is_ok_and(|token| token.seeds() == ["hubs.example:443"]));
     let policy = parse_policy(TOKEN_POLICY.as_bytes()).ok();
     let mapping = with_identities(TOKEN, policy.as_ref()).unwrap_or_default();
-    let certs = to_text(&mapping).parse::<Token>().and_then(|it| it.certs(0));
+    let certs = to_text(&mapping).parse::<Token>().and_then(|token| token.certs(0));
     let rules = CertificateRules::from_policy(policy.as_ref());
-    assert!(certs.is_ok_and(|it| it.verifier.rules == rules));
+    assert!(certs.is_ok_and(|certs| certs.verifier.rules == rules));
     vec![text.as_bytes().to_vec(), TOKEN.to_vec(), mapping.to_vec()]
 }
 
 /// The policy of a leaf that has the sample token.
 pub(crate) fn certified_policy() -> TrustPolicy {
     static POLICY: LazyLock<TrustPolicy> = LazyLock::new(|| {
-        let certs = to_text(TOKEN).parse::<Token>().and_then(|it| it.certs(0));
+        let certs = to_text(TOKEN).parse::<Token>().and_then(|token| token.certs(0));
         assert!(certs.is_ok());
         TrustPolicy { certs: certs.ok().map(Arc::new), ..TrustPolicy::new("sample") }
     });

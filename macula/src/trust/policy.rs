@@ -219,7 +219,7 @@ impl TrustPolicy {
     /// Whether the CA under which a certificate was verified is still in `ca.crt`.
     pub(crate) fn has_ca_of(&self, certificate: &Certificate) -> bool {
         let certs = self.certs.as_ref();
-        certs.is_some_and(|it| it.verifier.authorities.contains(&certificate.authority))
+        certs.is_some_and(|certs| certs.verifier.authorities.contains(&certificate.authority))
     }
 
     /// Checks that a verified certificate is still trusted, and not revoked.
@@ -249,7 +249,7 @@ impl TrustPolicy {
 
     /// The fingerprint of the access policy; empty without one.
     pub(crate) fn access_fingerprint(&self) -> &str {
-        self.access.as_ref().map_or("", |it| &it.status.fingerprint)
+        self.access.as_ref().map_or("", |access| &access.status.fingerprint)
     }
 
     /// Whether a directory record whose certificate has this error is accepted as unproved.

@@ -63,7 +63,7 @@ impl TrustStore {
         policy: &TrustPolicy,
         peer: &mut PeerProofs,
     ) -> Result<(), ProofError> {
-        policy.check_peer(peer, |it| self.revocations.lock().check(it), self.now())
+        policy.check_peer(peer, |certificate| self.revocations.lock().check(certificate), self.now())
     }
 
     /// See [`Mesh::check_certificate`](crate::Mesh::check_certificate).

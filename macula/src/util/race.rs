@@ -30,7 +30,7 @@ pub(crate) async fn race<T, E>(
             outcome = &mut first => outcome,
             outcome = &mut fallback => return match outcome {
                 Ok(value) => RaceOutcome::Fallback(value, None),
-                Err(second) => first.await.map_or_else(|it| RaceOutcome::Neither(it, second), RaceOutcome::First),
+                Err(second) => first.await.map_or_else(|first_error| RaceOutcome::Neither(first_error, second), RaceOutcome::First),
             },
         },
     };

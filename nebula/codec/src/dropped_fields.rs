@@ -112,7 +112,7 @@ fn byte_counts(bytes: &[u8]) -> ByteCounts {
     let mut counts = [0; 256];
     bytes
         .iter()
-        .for_each(|byte| counts.get_mut(usize::from(*byte)).into_iter().for_each(|it| *it += 1));
+        .for_each(|byte| counts.get_mut(usize::from(*byte)).into_iter().for_each(|count| *count += 1));
     counts
 }
 
@@ -271,7 +271,7 @@ impl<'b> Comparison<'b> {
             self.scan_budget = self.scan_budget.checked_sub(value.len())?;
             match (split_head(value)?, path.split_first()) {
                 ((CborToken::Array(_), list), _) => {
-                    pending.extend(items(list).map(|it| (it, path)))
+                    pending.extend(items(list).map(|item| (item, path)))
                 }
                 ((CborToken::Map(_), map), Some((keys, rest))) => {
                     let on_path = entries(map).filter(|(key, _)| keys.contains(key));
@@ -336,7 +336,7 @@ impl<'b> Comparison<'b> {
             }
             _ => input.push(cbor::MAP_INDEFINITE),
         }
-        [earlier, &entry.repeat(copies), after].iter().for_each(|it| input.extend_from_slice(it));
+        [earlier, &entry.repeat(copies), after].iter().for_each(|part| input.extend_from_slice(part));
         Some(input)
     }
 }

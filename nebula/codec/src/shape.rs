@@ -132,7 +132,7 @@ fn round_trip<T: Wire>(value: &T) -> RoundTripResult {
 fn any_changes(samples: &[Vec<u8>], check: fn(&[u8]) -> Option<RoundTripResult>) -> bool {
     samples
         .iter()
-        .any(|it| probing::catch(|| check(it)).flatten() == Some(RoundTripResult::Changed))
+        .any(|sample| probing::catch(|| check(sample)).flatten() == Some(RoundTripResult::Changed))
 }
 
 /// Decodes a value and checks it. Returns `None` if the type rejects the samples.

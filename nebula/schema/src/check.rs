@@ -41,11 +41,11 @@ impl Repair {
     fn apply(self, schema: &mut Value, reason: &str) {
         match (self, schema.as_object_mut()) {
             (Self::Remove(removed_keywords), Some(keywords)) => {
-                keywords.retain(|it, _| !removed_keywords.contains(&&**it))
+                keywords.retain(|keyword, _| !removed_keywords.contains(&&**keyword))
             }
             (Self::MakeOptional(name), Some(keywords)) => {
                 if let Some(Value::Array(required)) = keywords.get_mut("required") {
-                    required.retain(|it| *it != name);
+                    required.retain(|field| *field != name);
                 }
             }
             _ => *schema = unknown_schema(reason),
@@ -104,7 +104,7 @@ impl Validator<'_> {
             return Ok(());
         }
         if let Some((name, schema)) =
-            referenced_name(schema).and_then(|it| Some((it, self.definitions.get(it)?)))
+            referenced_name(schema).and_then(|name| Some((name, self.definitions.get(name)?)))
         {
             return self.validate(schema, value, depth + 1).map_err(|mut mismatch| {
                 mismatch.definition.get_or_insert_with(|| name.to_owned());
@@ -192,7 +192,7 @@ fn property<'s>(schema: &'s Value, name: &str) -> Option<&'s Value> {
 /// Whether the schema is the variant that the tag of the value selects.
 fn has_matching_tag(schema: &Value, value: &Value) -> bool {
     let fields = schema.get("properties").and_then(Value::as_object).into_iter().flatten();
-    let mut tags = fields.filter_map(|(name, it)| Some((name, it.get("const")?))).peekable();
+    let mut tags = fields.filter_map(|(name, field)| Some((name, field.get("const")?))).peekable();
     tags.peek().is_some() && tags.all(|(name, tag)| value.get(name) == Some(tag))
 }
 
@@ -200,13 +200,13 @@ fn has_matching_tag(schema: &Value, value: &Value) -> bool {
 fn missing_field(schema: &Value, value: &Value) -> Option<String> {
     let required = schema.get("required")?.as_array()?;
     let fields = value.as_object()?;
-    required.iter().filter_map(Value::as_str).find(|it| !fields.contains_key(*it)).map(Into::into)
+    required.iter().filter_map(Value::as_str).find(|field| !fields.contains_key(*field)).map(Into::into)
 }
 
 /// Whether a key matches the pattern that inference gives to numeric keys, if `names` has one.
 fn matches_key_pattern(names: &Value, key: &str) -> bool {
     let pattern = names.get("pattern").and_then(Value::as_str);
-    !pattern.is_some_and(|it| it.starts_with("^(0|")) || key.parse::<i128>().is_ok()
+    !pattern.is_some_and(|pattern| pattern.starts_with("^(0|")) || key.parse::<i128>().is_ok()
 }
 
 /// The keywords for formats, bounds and lengths that a value violates.

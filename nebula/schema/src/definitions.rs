@@ -75,7 +75,7 @@ impl SchemaDefinitions {
 
     /// Removes the `$defs` of a schema.
     pub(super) fn split_off(standalone: &mut Value) -> Self {
-        match standalone.as_object_mut().and_then(|it| it.remove(DEFINITIONS)) {
+        match standalone.as_object_mut().and_then(|keywords| keywords.remove(DEFINITIONS)) {
             Some(Value::Object(members)) => Self(members.into_iter().collect()),
             _ => Self::default(),
         }
@@ -86,9 +86,9 @@ impl SchemaDefinitions {
         let mut resolves = true;
         for schema in self.0.values().chain([schema]) {
             for_each_object(schema, &mut |keywords| {
-                let target = keywords.get(REFERENCE).filter(|it| it.is_string());
+                let target = keywords.get(REFERENCE).filter(|target| target.is_string());
                 resolves &= target
-                    .is_none_or(|it| reference_target(it).and_then(|it| self.get(it)).is_some());
+                    .is_none_or(|target| reference_target(target).and_then(|target| self.get(target)).is_some());
             });
         }
         resolves
@@ -154,7 +154,7 @@ impl SchemaDefinitions {
                 let name = keywords
                     .get(REFERENCE)
                     .and_then(reference_target)
-                    .filter(|it| seen.insert(*it));
+                    .filter(|name| seen.insert(*name));
                 reachable.extend(name.and_then(|name| Some((name, self.get(name)?))));
             });
             index += 1;
@@ -171,8 +171,8 @@ impl SchemaDefinitions {
             for_each_object(schema, &mut |keywords| {
                 let text = keywords.get("description").and_then(Value::as_str);
                 gaps.extend(
-                    text.and_then(|it| it.strip_prefix(INCOMPLETE_PREFIX))
-                        .map(|it| format!("{name}: {it}")),
+                    text.and_then(|text| text.strip_prefix(INCOMPLETE_PREFIX))
+                        .map(|gap| format!("{name}: {gap}")),
                 );
             });
         }
@@ -226,7 +226,7 @@ fn rename_references(value: &mut Value, names: &BTreeMap<String, String>) {
             for (key, value) in entries {
                 match reference_target(value)
                     .filter(|_| key == REFERENCE)
-                    .and_then(|it| names.get(it))
+                    .and_then(|name| names.get(name))
                 {
                     Some(name) => *value = format!("{REFERENCE_PREFIX}{name}").into(),
                     None => rename_references(value, names),

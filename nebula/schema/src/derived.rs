@@ -31,7 +31,7 @@ pub(super) fn derive(derive: DeriveFn, is_serializing: bool) -> Option<(Value, S
             let output_required = output_schema.get("required").and_then(Value::as_array).cloned();
             intersect_required(output_schema, input_schema);
             annotate_always_serialized(output_schema, &|field| {
-                output_required.iter().flatten().any(|it| it == field)
+                output_required.iter().flatten().any(|required| required == field)
             });
         }
     }

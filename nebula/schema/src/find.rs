@@ -111,7 +111,7 @@ pub fn find(
         }
     }
     let is_serializing = direction == Direction::Written;
-    match derived.and_then(|it| derive(it, is_serializing)) {
+    match derived.and_then(|derive_fn| derive(derive_fn, is_serializing)) {
         Some(derived) => (schema, definitions) = derived,
         None => add_serialized_fields(&schema, &mut definitions, &serialized, is_serializing),
     }

@@ -53,7 +53,7 @@ fn enum_dispatch_warning(service: &ServiceTrait) -> Option<TokenStream> {
     let attrs = attributes::select(&service.item.attrs, "enum_dispatch");
     let span = syn::spanned::Spanned::span(attrs.first()?);
     let is_async =
-        |it: &syn::TraitItem| matches!(it, syn::TraitItem::Fn(it) if it.sig.asyncness.is_some());
+        |member: &syn::TraitItem| matches!(member, syn::TraitItem::Fn(member) if member.sig.asyncness.is_some());
     let note = "`#[service]` makes each `async fn` return a `Send` future, which `enum_dispatch` cannot \
                 forward; add `#[async_trait]` above `#[enum_dispatch]` and to each impl, or \
                 write the enum's impl with `match`";

@@ -16,13 +16,13 @@ pub(super) fn method_info(service: &ServiceTrait, method: &ApiMethod) -> TokenSt
     let index = method.index;
     let index = Literal::u16_unsuffixed(index);
     let signature =
-        syntax::signature(method.args.iter().map(|it| &it.canonical), &method.reply.canonical);
+        syntax::signature(method.args.iter().map(|argument| &argument.canonical), &method.reply.canonical);
     let options = &method.options;
     let call_settings = &method.options.call_settings;
     let mut builder = quote! {
         __nebula::MethodInfo::new(#service_name, #name, #signature).index(#index)
     };
-    let arguments: Vec<_> = method.values().map(|it| it.name.unraw().to_string()).collect();
+    let arguments: Vec<_> = method.values().map(|argument| argument.name.unraw().to_string()).collect();
     builder.extend((!arguments.is_empty()).then(|| quote!(.called_with(&[#(#arguments),*]))));
     builder.extend(source_description(method));
     builder.extend(method.input().is_some().then(|| quote!(.takes_stream())));
@@ -94,10 +94,10 @@ fn doc_text(attributes: &[Attribute]) -> Option<String> {
 fn signatures_without_trailing_options(method: &ApiMethod) -> Vec<String> {
     let is_option = |ty: &Type| last_segment(ty).is_some_and(|last| last.ident == "Option");
     let trailing_option_count =
-        method.args.iter().rev().take_while(|it| is_option(&it.canonical)).count();
+        method.args.iter().rev().take_while(|argument| is_option(&argument.canonical)).count();
     let signature = |omitted| {
         let remaining_args = method.args.iter().take(method.args.len() - omitted);
-        syntax::signature(remaining_args.map(|it| &it.canonical), &method.reply.canonical)
+        syntax::signature(remaining_args.map(|argument| &argument.canonical), &method.reply.canonical)
     };
     (1..=trailing_option_count).map(signature).collect()
 }

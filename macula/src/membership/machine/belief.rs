@@ -138,7 +138,7 @@ impl MembershipMachine {
             }
             ClaimVerdict::Drop => false,
             ClaimVerdict::Verify => {
-                let is_suspect = known.is_some_and(|it| it.state() == foca::State::Suspect);
+                let is_suspect = known.is_some_and(|claim| claim.state() == foca::State::Suspect);
                 let known_generation = known.map_or(0, |known| known.id().generation);
                 let ping = match (claim.state(), claim.incarnation()) {
                     (foca::State::Down, LEFT_INCARNATION) => Some(PingTimeouts::DEPARTURE),

@@ -159,7 +159,7 @@ impl ItemStreams {
             is_aborted: false,
         };
         if let Some(previous) = state.receiving.insert(id, expected) {
-            state.fragment_bytes -= previous.fragments.map_or(0, |it| it.len());
+            state.fragment_bytes -= previous.fragments.map_or(0, |fragments| fragments.len());
         }
         let expected = u32::try_from(state.receiving.len()).unwrap_or(u32::MAX);
         drop(state);
@@ -193,7 +193,7 @@ impl ItemStreams {
         let mut state = self.state.lock();
         let removed = state.receiving.remove(&id);
         if let Some(removed) = &removed {
-            state.fragment_bytes -= removed.fragments.as_ref().map_or(0, |it| it.len());
+            state.fragment_bytes -= removed.fragments.as_ref().map_or(0, |fragments| fragments.len());
         }
         if !id.is_input
             && let Some(calls) = &mut state.calls
@@ -226,7 +226,7 @@ impl ItemStreams {
         cx: &Context<'_>,
     ) -> Poll<Result<ItemSource, ItemsError>> {
         self.poll_expected(id, cx, |expected| {
-            let is_on_lane = expected.fragments.as_ref().is_some_and(|it| !it.follows_stream);
+            let is_on_lane = expected.fragments.as_ref().is_some_and(|fragments| !fragments.follows_stream);
             let stream = expected.stream.take().map(ItemSource::Stream);
             stream.or(is_on_lane.then_some(ItemSource::Lane))
         })

@@ -216,7 +216,7 @@ impl SocketSlot {
     /// Makes the writer leave this socket, because the peer has.
     pub(super) fn on_resume(&self, socket_id: u64) {
         if let Some(current) =
-            self.state.lock().current.as_ref().filter(|it| it.socket_id == socket_id)
+            self.state.lock().current.as_ref().filter(|socket| socket.socket_id == socket_id)
         {
             current.request_close(SocketCloseReason::PeerLeft);
         }

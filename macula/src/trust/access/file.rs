@@ -140,7 +140,7 @@ impl Source {
         let is_forbidden = |c: char| c.is_whitespace() || is_hidden(c) || "*/".contains(c);
         let reason = if text.contains('@') {
             "omit `@` and the rest, because rules apply to all clusters and queue groups"
-        } else if text.rsplit_once(':').is_some_and(|(_, it)| it.parse::<u32>().is_ok()) {
+        } else if text.rsplit_once(':').is_some_and(|(_, version)| version.parse::<u32>().is_ok()) {
             "omit the version, because rules apply to all versions"
         } else if text.starts_with("nebula.") || text.starts_with("event:") {
             "it is built in; use `events`, `admins`, `voters`, `job_runners` or `bridges`"

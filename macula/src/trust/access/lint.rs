@@ -53,19 +53,19 @@ impl Rules {
     ) -> Vec<Flaw> {
         let mut flaws = BTreeSet::new();
         for (table, rules) in self.call.tables() {
-            if rules.iter().any(|it| it.rule.has_methods()) && !methods_in(&table, local).is_empty()
+            if rules.iter().any(|numbered| numbered.rule.has_methods()) && !methods_in(&table, local).is_empty()
             {
                 // During a deployment, only other nodes may have a method.
                 let known = methods_in(&table, offered);
-                flaws.extend(rules.iter().filter_map(|it| unknown_method(it, &table, &known)));
+                flaws.extend(rules.iter().filter_map(|numbered| unknown_method(numbered, &table, &known)));
             }
         }
         let is_offered = |name: &str| {
-            offered.iter().any(|it| is_named(&it.name, name) || matches_pattern(&it.name, name))
+            offered.iter().any(|service| is_named(&service.name, name) || matches_pattern(&service.name, name))
         };
-        let services = local.iter().map(|it| &*it.name);
+        let services = local.iter().map(|service| &*service.name);
         let events = Vec::from_iter(services.clone().filter_map(event_of));
-        let services = Vec::from_iter(services.filter(|it| !it.contains(':')));
+        let services = Vec::from_iter(services.filter(|name| !name.contains(':')));
         let tables = [
             (&self.call, &services, ""),
             (&self.serve, &services, ""),
@@ -109,7 +109,7 @@ fn flaw_in(list: &[NumberedRule], at: usize) -> Option<Flaw> {
              quotes or operators, and commas between its methods"
         )));
     }
-    let shadowing = earlier.iter().find(|it| it.rule.covers(&numbered.rule))?;
+    let shadowing = earlier.iter().find(|other| other.rule.covers(&numbered.rule))?;
     (shadowing.rule.verdict() != numbered.rule.verdict()).then(|| {
         let NumberedRule { rule, line } = shadowing;
         numbered.flaw(format_args!("never applies, because `{rule}` in line {line} comes first"))
@@ -124,7 +124,7 @@ fn methods_in<'s>(table: &str, services: &[&'s ServiceRecord]) -> Vec<&'s str> {
             Permission::to_call(&service.name, "", |_| None, |_, _| None)
             && matches_pattern(name, table)
         {
-            methods.extend(service.methods.iter().map(|it| &*it.name));
+            methods.extend(service.methods.iter().map(|method| &*method.name));
         }
     }
     Vec::from_iter(methods)
@@ -132,7 +132,7 @@ fn methods_in<'s>(table: &str, services: &[&'s ServiceRecord]) -> Vec<&'s str> {
 
 fn unknown_method(numbered: &NumberedRule, table: &str, known: &[&str]) -> Option<Flaw> {
     numbered.rule.unmatched_methods(known).find_map(|method| {
-        let unqualified = method.rsplit('.').next().filter(|it| known.contains(it));
+        let unqualified = method.rsplit('.').next().filter(|known| known.contains(known));
         let hint = match unqualified.map(str::to_owned).or_else(|| resembled(method, known)) {
             Some(near) => format!("; did you mean `{near}`?"),
             // A service that is down may have it.
@@ -146,8 +146,8 @@ fn unknown_method(numbered: &NumberedRule, table: &str, known: &[&str]) -> Optio
 /// The known name that `name` misspells, or that it follows with a method.
 fn resembled(name: &str, known: &[&str]) -> Option<String> {
     let stem = name.rsplit_once('.').map_or(name, |(stem, _)| stem);
-    let same = known.iter().find(|it| it.eq_ignore_ascii_case(name) || **it == stem);
-    same.map(|it| (*it).to_owned()).or_else(|| closest(name, known.iter().copied()))
+    let same = known.iter().find(|candidate| candidate.eq_ignore_ascii_case(name) || **candidate == stem);
+    same.map(|candidate| (*candidate).to_owned()).or_else(|| closest(name, known.iter().copied()))
 }
 
 #[cfg(test)]

@@ -76,11 +76,11 @@ impl Subject for Principal {
     }
 
     fn name(&self) -> &str {
-        self.certificate.as_ref().map_or("", |it| &it.id.name)
+        self.certificate.as_ref().map_or("", |certificate| &certificate.id.name)
     }
 
     fn has_tag(&self, tag: &str) -> bool {
-        self.certificate.as_ref().is_some_and(|it| it.id.tags.contains(tag))
+        self.certificate.as_ref().is_some_and(|certificate| certificate.id.tags.contains(tag))
     }
 }
 
@@ -182,7 +182,7 @@ pub(crate) struct AccessPolicy {
 impl CertificateRules {
     pub(crate) fn from_policy(policy: Option<&AccessPolicy>) -> Self {
         Self {
-            identities: policy.map(|it| it.identities.clone()).unwrap_or_default(),
+            identities: policy.map(|policy| policy.identities.clone()).unwrap_or_default(),
             is_strict: policy.is_some_and(AccessPolicy::is_enforced),
         }
     }
@@ -226,7 +226,7 @@ impl AccessPolicy {
         permission: Permission<'a>,
     ) -> Option<&'a NumberedRule> {
         let method = if let Permission::Call(_, method) = permission { method } else { "" };
-        let matches = |it: &&NumberedRule| it.rule.matches(Some(who), method);
+        let matches = |numbered: &&NumberedRule| numbered.rule.matches(Some(who), method);
         match permission {
             Permission::Call(service, _) => self.rules.call.rules(service).find(matches),
             Permission::Serve(service) => self.rules.serve.rules(service).find(matches),
@@ -245,7 +245,7 @@ fn is_implicit(who: &Principal, permission: Permission<'_>) -> bool {
     match permission {
         Permission::Publish(event) | Permission::Subscribe(event) => is_open_event(event),
         Permission::Administer(..) => {
-            who.certificate.as_ref().is_some_and(|it| it.id.role == Role::Admin)
+            who.certificate.as_ref().is_some_and(|certificate| certificate.id.role == Role::Admin)
         }
         _ => false,
     }
@@ -263,7 +263,7 @@ fn file_key(permission: Permission<'_>) -> String {
         Permission::RunJobs => return "job_runners".to_owned(),
         Permission::Bridge => return "bridges".to_owned(),
     };
-    let is_bare_key = name.bytes().all(|it| it.is_ascii_alphanumeric() || b"-_".contains(&it));
+    let is_bare_key = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
     let quote = if is_bare_key { "" } else { "\"" };
     format!("{table}.{quote}{}{quote}.{key}", Safe(name))
 }

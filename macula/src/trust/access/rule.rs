@@ -118,7 +118,7 @@ impl Rule {
             Who::Anyone | Who::Node(_) => None,
         };
         let mut characters = who.into_iter().chain(&self.methods).flat_map(|text| text.chars());
-        characters.find(|it| "!|;\"'()".contains(*it))
+        characters.find(|c| "!|;\"'()".contains(*c))
     }
 
     /// Whether this rule matches every call that `other` matches.
@@ -129,13 +129,13 @@ impl Rule {
             (who, other) => who == other,
         };
         let covers_methods = !self.has_methods()
-            || (other.has_methods() && other.methods.iter().all(|it| self.applies_to(it)));
+            || (other.has_methods() && other.methods.iter().all(|method| self.applies_to(method)));
         covers_callers && covers_methods
     }
 
     /// The names and patterns of this rule that match none of the methods.
     pub(super) fn unmatched_methods(&self, methods: &[&str]) -> impl Iterator<Item = &String> {
-        self.methods.iter().filter(move |it| !methods.iter().any(|name| matches_pattern(name, it)))
+        self.methods.iter().filter(move |pattern| !methods.iter().any(|name| matches_pattern(name, pattern)))
     }
 
     fn applies_to(&self, method: &str) -> bool {

@@ -62,7 +62,7 @@ impl IdentityRule {
             _ => return Err("an identity must have either `uri` or `dns`".to_owned()),
         };
         let mut samples = Captures::new();
-        for segment in segments.filter(|it| *it != "*" && !is_plain(it)) {
+        for segment in segments.filter(|segment| *segment != "*" && !is_plain(segment)) {
             if !is_placeholder(segment) {
                 return Err(format!(
                     "invalid segment `{}`: expected `*`, a `{{placeholder}}`, or letters, digits \
@@ -76,7 +76,7 @@ impl IdentityRule {
             samples.push((segment, "x"));
         }
         let mut templates = std::iter::once(&table.name).chain(&table.tags);
-        if let Some(text) = templates.find(|it| expand(it, &samples).contains(['{', '}', '*'])) {
+        if let Some(text) = templates.find(|template| expand(template, &samples).contains(['{', '}', '*'])) {
             return Err(format!("`{}` may use only the placeholders of the pattern", Safe(text)));
         }
         table.identity(&samples).map_err(|error| error.to_string())?;
@@ -92,7 +92,7 @@ impl IdentityTable {
         };
         let mut captures = Captures::new();
         for pattern in patterns {
-            let segment = segments.next().filter(|it| is_plain(it))?;
+            let segment = segments.next().filter(|segment| is_plain(segment))?;
             let is_equal =
                 pattern == segment || (self.dns.is_some() && pattern.eq_ignore_ascii_case(segment));
             // A final hyphen would turn an exact name into a prefix.

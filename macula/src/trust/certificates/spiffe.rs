@@ -53,7 +53,7 @@ impl FromStr for Role {
     type Err = SpiffeIdError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let role = [Self::Member, Self::Admin, Self::Leaf].into_iter().find(|it| it.name() == text);
+        let role = [Self::Member, Self::Admin, Self::Leaf].into_iter().find(|role| role.name() == text);
         role.ok_or_else(|| SpiffeIdError::new(text, "the role must be `member`, `admin` or `leaf`"))
     }
 }

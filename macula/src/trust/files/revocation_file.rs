@@ -68,7 +68,7 @@ pub(crate) fn read(path: &Path) -> Result<Vec<Bytes>, TrustError> {
 /// Whether `stored` revokes everything that `entries` revoke.
 pub(crate) fn covers(stored: &[Bytes], entries: &[Bytes]) -> bool {
     let stored = latest_times(stored);
-    latest_times(entries).iter().all(|(name, time)| stored.get(name).is_some_and(|it| it >= time))
+    latest_times(entries).iter().all(|(name, time)| stored.get(name).is_some_and(|latest| latest >= time))
 }
 
 fn latest_times(entries: &[Bytes]) -> BTreeMap<&str, u64> {
@@ -87,7 +87,7 @@ pub(crate) fn merge_into(path: &Path, entries: &[Bytes]) -> Result<(), TrustErro
     let new_times = latest_times(entries);
     let is_superseded = |bytes: &Bytes| {
         EncodedEntry::decode(bytes)
-            .is_none_or(|it| new_times.get(it.name).is_some_and(|time| *time >= it.issued_until))
+            .is_none_or(|entry| new_times.get(entry.name).is_some_and(|time| *time >= entry.issued_until))
     };
     let retained = stored.iter().filter(|bytes| !is_superseded(bytes));
     let merged = Vec::from_iter(entries.iter().chain(retained).take(MAX_ENTRIES).cloned());

@@ -309,7 +309,7 @@ impl TrustSources {
     pub(crate) fn read_revocations(&self) -> Result<Vec<Bytes>, TrustError> {
         let exported = self.certs.as_ref().map(|dir| dir.join(REVOCATIONS_FILE));
         if let Some(path) = exported.as_ref()
-            && path.metadata().is_ok_and(|it| it.len() == 0)
+            && path.metadata().is_ok_and(|metadata| metadata.len() == 0)
         {
             let reason = "it is empty, as after a failed export; repeat `nebula revoke --export`, \
                 or delete the file if nothing is revoked";
@@ -336,14 +336,14 @@ impl TrustSources {
         let merge = |path: &PathBuf| revocation_file::merge_into(path, entries).map(|()| true);
         let stored = self.revocations.as_ref().map_or(Ok(false), merge);
         let is_exported = || {
-            self.read_exported_revocations().is_ok_and(|it| revocation_file::covers(&it, entries))
+            self.read_exported_revocations().is_ok_and(|exported| revocation_file::covers(&exported, entries))
         };
         if matches!(stored, Ok(true)) || is_exported() { Ok(true) } else { stored }
     }
 
     /// The files that are watched for changes.
     pub(crate) fn files(&self) -> Vec<PathBuf> {
-        let cookies = [&self.cookie, &self.accepted_cookie].into_iter().filter_map(|it| match it {
+        let cookies = [&self.cookie, &self.accepted_cookie].into_iter().filter_map(|source| match source {
             CookieSource::File(path) => Some(path.clone()),
             _ => None,
         });
@@ -359,11 +359,11 @@ impl TrustSources {
         for path in self.files() {
             let metadata = fs::metadata(&path).ok().filter(fs::Metadata::is_file);
             let state =
-                metadata.as_ref().map(|it| (it.len(), it.modified().ok(), it.permissions()));
-            let length = metadata.map_or(0, |it| it.len().min(MAX_FILE_BYTES as u64));
+                metadata.as_ref().map(|metadata| (metadata.len(), metadata.modified().ok(), metadata.permissions()));
+            let length = metadata.map_or(0, |metadata| metadata.len().min(MAX_FILE_BYTES as u64));
             let mut content = Zeroizing::new(vec![0; length as usize]);
             let is_read = length > 0
-                && File::open(&path).and_then(|mut it| it.read_exact(&mut content)).is_ok();
+                && File::open(&path).and_then(|mut file| file.read_exact(&mut content)).is_ok();
             hash.update(format!("{state:?} {is_read}").as_bytes()).update(&content);
         }
         hash.finalize()

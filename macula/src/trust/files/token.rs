@@ -73,8 +73,8 @@ impl Token {
         let key = Zeroizing::new(folder::read_key_der(&dir.join(KEY_FILE))?);
         let content = Content {
             seeds: seeds.into_iter().map(Into::into).collect(),
-            authorities: authorities.iter().map(|it| &**it).collect(),
-            chain: chain.iter().map(|it| &**it).collect(),
+            authorities: authorities.iter().map(|der| &**der).collect(),
+            chain: chain.iter().map(|der| &**der).collect(),
             key: key.secret_der(),
         };
         let content = Zeroizing::new(postcard::to_vec(&content).map_err(invalid)?);
@@ -132,7 +132,7 @@ fn verify(
 ) -> Result<CertFolder, TrustError> {
     let dir = Path::new("");
     let verifier = folder::verifier_for(dir, &signer.chain, bundle, rules);
-    verifier.and_then(|it| CertFolder::new(dir, it, signer, now)).map_err(|error| match error {
+    verifier.and_then(|verifier| CertFolder::new(dir, verifier, signer, now)).map_err(|error| match error {
         TrustError::Certificate { source, .. } => invalid(source),
         other => other,
     })
@@ -170,7 +170,7 @@ impl FromStr for Token {
         let rules = CertificateRules { identities: identities.map_err(invalid)?, is_strict: false };
         seeds.iter().try_for_each(|seed| crate::join::check_seed(seed)).map_err(invalid)?;
         let to_der = |all: Vec<&[u8]>| {
-            Vec::from_iter(all.into_iter().map(|it| CertificateDer::from(it.to_vec())))
+            Vec::from_iter(all.into_iter().map(|der| CertificateDer::from(der.to_vec())))
         };
         let key = PrivateKeyDer::try_from(key).map_err(invalid)?.clone_key();
         let signer = Signer {

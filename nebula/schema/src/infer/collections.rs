@@ -176,7 +176,7 @@ impl Explorer<'_, '_> {
         let mut expected = ExpectedType::plain(Kind::Enum(None));
         if has_content {
             expected.name =
-                Some(position.name.clone()).filter(|it| !it.is_empty()).unwrap_or("Value".into());
+                Some(position.name.clone()).filter(|name| !name.is_empty()).unwrap_or("Value".into());
             expected.identity = format!("enum {variants:?}");
         }
         self.explore_memoized(position, &expected, &mut |explorer, position| {

@@ -194,7 +194,7 @@ impl<'e, 'r> Explorer<'e, 'r> {
                 let scalar = scalar_schema(expected.kind);
                 scalar.map_or_else(
                     || self.explore_expected(&position, expected),
-                    |it| Inferred::new(it, None),
+                    |schema| Inferred::new(schema, None),
                 )
             }
             Some(TraceEvent::Requested(expected)) => self.explore_expected(&position, expected),
@@ -308,10 +308,10 @@ impl<'e, 'r> Explorer<'e, 'r> {
         // When several types deserialize from a list, errors do not reveal which type an item
         // belongs to.
         let reads_list =
-            |it: &&ExpectedType| matches!(it.kind, Kind::Tuple(_) | Kind::List | Kind::Object(_));
+            |expected: &&ExpectedType| matches!(expected.kind, Kind::Tuple(_) | Kind::List | Kind::Object(_));
         if types.iter().filter(reads_list).count() > 1 {
             let tuples = inferred.iter_mut().zip(&distinct);
-            for (tuple, _) in tuples.filter(|(_, it)| matches!(it.kind, Kind::Tuple(_))) {
+            for (tuple, _) in tuples.filter(|(_, expected)| matches!(expected.kind, Kind::Tuple(_))) {
                 tuple.schema =
                     mark_incomplete(json!({ "type": "array" }), "a tuple in an `untagged` enum");
             }

@@ -205,7 +205,7 @@ impl Explorer<'_, '_> {
                 }
             }
             let (incomplete, next): (Vec<_>, Vec<_>) =
-                next.into_iter().partition(|it| it.incomplete_reason.is_some());
+                next.into_iter().partition(|shape| shape.incomplete_reason.is_some());
             for shape in is_shape.then_some(shape).into_iter().chain(incomplete) {
                 if !shapes
                     .iter()
@@ -281,7 +281,7 @@ impl Explorer<'_, '_> {
             .minimal_sample
             .iter()
             .chain(choices)
-            .map(|it| shape.with_required(name, &inferred, Some(it)))
+            .map(|value| shape.with_required(name, &inferred, Some(value)))
             .collect()
     }
 
@@ -305,7 +305,7 @@ impl Explorer<'_, '_> {
         }
         // The type may have rejected the probe with a custom error.
         let count_custom_errors = |observations: &Observations| {
-            observations.events.iter().filter(|it| matches!(it, TraceEvent::Other)).count()
+            observations.events.iter().filter(|event| matches!(event, TraceEvent::Other)).count()
         };
         let unknown = shape.field_position(position, Sample::text(UNKNOWN_NAME), "", None);
         count_custom_errors(probed) > 0
@@ -343,7 +343,7 @@ impl Explorer<'_, '_> {
             );
             let content = missing_fields
                 .first()
-                .map(|it| shape.field_position(position, Sample::text(it), "", None));
+                .map(|name| shape.field_position(position, Sample::text(name), "", None));
             let events = content.map(|content| self.try_sample(&content, Sample::Probe).events);
             continuations.insert(format!("{missing_fields:?} {events:?}"));
         }
@@ -360,7 +360,7 @@ impl Explorer<'_, '_> {
         reserved: &BTreeSet<String>,
     ) {
         let mut names: BTreeSet<String> =
-            declared_fields.into_iter().flatten().map(|it| (*it).to_owned()).collect();
+            declared_fields.into_iter().flatten().map(|name| (*name).to_owned()).collect();
         if declared_fields.is_none() {
             if !is_union {
                 names.extend(self.names_by_index(position, shape));
@@ -431,7 +431,7 @@ impl Explorer<'_, '_> {
                 values.map(|value| duplicate_field_name(&self.try_sample(&field, value)));
             names.extend(
                 duplicate_field_name(&probed)
-                    .or_else(|| named.find_map(|it| it))
+                    .or_else(|| named.find_map(|name| name))
                     .map(str::to_owned),
             );
         }

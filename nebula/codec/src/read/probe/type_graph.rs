@@ -112,7 +112,7 @@ impl TypeGraph {
 
     pub(crate) fn names(&self) -> impl Iterator<Item = MemberNames> {
         let variant_fields =
-            self.types.iter().flat_map(|node| &node.alternatives).map(|it| it.names);
+            self.types.iter().flat_map(|node| &node.alternatives).map(|alternative| alternative.names);
         self.types.iter().map(|node| node.names).chain(variant_fields)
     }
 
