@@ -49,7 +49,9 @@ fn filter_by_name<'a>(
     name: &'a str,
 ) -> impl Iterator<Item = ConditionalAttribute> + 'a {
     let all = attrs.iter().flat_map(|attr| flatten(&attr.meta));
-    all.filter(move |attribute| attribute.meta.path().segments.last().is_some_and(|last| last.ident == name))
+    all.filter(move |attribute| {
+        attribute.meta.path().segments.last().is_some_and(|last| last.ident == name)
+    })
 }
 
 /// The attributes whose path ends in this name, as outer attributes.
@@ -63,11 +65,12 @@ pub(crate) fn select(attrs: &[Attribute], name: &str) -> Vec<Attribute> {
 pub(crate) fn allowed_lints<'a>(attrs: impl Iterator<Item = &'a [Attribute]>) -> TokenStream {
     let mut allowed: Vec<(String, Attribute)> = Vec::new();
     for attrs in attrs {
-        let deprecated =
-            filter_by_name(attrs, "deprecated").map(|attribute| (attribute.predicates, quote!(deprecated)));
+        let deprecated = filter_by_name(attrs, "deprecated")
+            .map(|attribute| (attribute.predicates, quote!(deprecated)));
         let lints = filter_by_name(attrs, "allow").chain(filter_by_name(attrs, "expect"));
-        let lints = lints
-            .filter_map(|attribute| Some((attribute.predicates, attribute.meta.require_list().ok()?.tokens.clone())));
+        let lints = lints.filter_map(|attribute| {
+            Some((attribute.predicates, attribute.meta.require_list().ok()?.tokens.clone()))
+        });
         for (predicates, lints) in lints.chain(deprecated) {
             let allow = ConditionalAttribute { predicates, meta: parse_quote!(allow(#lints)) }
                 .to_attribute();
@@ -102,7 +105,8 @@ pub(crate) fn remove_api(
     let mut removed = Vec::new();
     for attr in std::mem::take(attrs) {
         let flat = flatten(&attr.meta).into_iter();
-        let (apis, others): (Vec<_>, Vec<_>) = flat.partition(|attribute| is_api(attribute.meta.path(), krate));
+        let (apis, others): (Vec<_>, Vec<_>) =
+            flat.partition(|attribute| is_api(attribute.meta.path(), krate));
         if apis.is_empty() {
             attrs.push(attr);
         } else {

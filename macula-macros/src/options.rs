@@ -289,7 +289,8 @@ impl AttrOption {
         errors: &mut CompileErrors,
     ) {
         let name = self.name.to_string();
-        let owner = elsewhere.iter().find(|(list, _)| list.split(", ").any(|option| option == name));
+        let owner =
+            elsewhere.iter().find(|(list, _)| list.split(", ").any(|option| option == name));
         let hint = owner.map(|(_, location)| format!(" (`{name}` belongs {location})"));
         let message = format!("unknown option `{name}` for {attribute}; expected one of: {known}");
         errors.at(&self.name, message + &hint.unwrap_or_default());

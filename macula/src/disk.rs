@@ -100,8 +100,7 @@ fn remove_stale_temporaries(path: &Path) {
         let name = entry.file_name();
         let is_temporary = name
             .as_encoded_bytes()
-            .strip_prefix(prefix.as_encoded_bytes())
-            .and_then(|rest| rest.strip_suffix(b".tmp"))
+            .strip_circumfix(prefix.as_encoded_bytes(), b".tmp")
             .is_some_and(|random| random.len() == 16 && random.iter().all(u8::is_ascii_hexdigit));
         if is_temporary
             && let Ok(modified) = entry.metadata().and_then(|metadata| metadata.modified())
@@ -116,7 +115,7 @@ fn remove_stale_temporaries(path: &Path) {
 ///
 /// On Windows, a rename fails while another program, such as a virus scanner, has either file open.
 /// There, this function retries for up to a second, blocking the thread.
-pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
+pub(crate) fn rename(from: &Path, to: &Path) -> io::Result<()> {
     const ERROR_ACCESS_DENIED: i32 = 5;
     const ERROR_SHARING_VIOLATION: i32 = 32;
     let is_in_use = |error: &io::Error| {

@@ -194,6 +194,21 @@ impl IncidentKind {
 #[derive(Debug, Default)]
 pub(crate) struct IncidentLog(VecDeque<LoggedIncident>);
 
+/// What has happened, in the terms of an [`Incident`].
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Occurrence<'a> {
+    pub(crate) kind: IncidentKind,
+    pub(crate) subject: &'a str,
+    pub(crate) detail: &'a str,
+    pub(crate) cause: Option<IncidentCause>,
+}
+
+impl<'a> Occurrence<'a> {
+    pub(crate) fn new(kind: IncidentKind, subject: &'a str, detail: &'a str) -> Self {
+        Self { kind, subject, detail, cause: None }
+    }
+}
+
 /// An [`Incident`] as it is stored: with points in time instead of ages.
 #[derive(Debug)]
 struct LoggedIncident {
@@ -208,13 +223,8 @@ struct LoggedIncident {
 
 impl IncidentLog {
     /// Records `count` occurrences. They extend a matching recent incident, or start a new one.
-    pub(crate) fn record(
-        &mut self,
-        (kind, subject, detail): (IncidentKind, &str, &str),
-        cause: Option<IncidentCause>,
-        count: u64,
-        now: Instant,
-    ) {
+    pub(crate) fn record(&mut self, occurrence: Occurrence<'_>, count: u64, now: Instant) {
+        let Occurrence { kind, subject, detail, cause } = occurrence;
         let [subject, detail] =
             [subject, detail].map(|text| &text[..text.floor_char_boundary(MAX_TEXT_BYTES)]);
 
@@ -288,7 +298,11 @@ mod tests {
     fn incident_is_extended_when_it_recurs_within_a_minute() {
         let (mut log, start) = (IncidentLog::default(), Instant::now());
         for (second, detail) in [(0, "a"), (60, "b"), (121, "c")] {
-            log.record((Overloaded, "Users.find", detail), None, 5, start + SECOND * second);
+            log.record(
+                Occurrence::new(Overloaded, "Users.find", detail),
+                5,
+                start + SECOND * second,
+            );
         }
         let read = log.read(start + SECOND * 130);
         let rows =
@@ -300,9 +314,13 @@ mod tests {
     #[test]
     fn flood_of_one_kind_evicts_no_other_kind() {
         let (mut log, now) = (IncidentLog::default(), Instant::now());
-        log.record((Lost, "db-1", ""), None, 1, now);
+        log.record(Occurrence::new(Lost, "db-1", ""), 1, now);
         for number in 0..10_000 {
-            log.record((Refused, &number.to_string(), &"é".repeat(MAX_TEXT_BYTES)), None, 1, now);
+            log.record(
+                Occurrence::new(Refused, &number.to_string(), &"é".repeat(MAX_TEXT_BYTES)),
+                1,
+                now,
+            );
         }
         let read = log.read(now);
         assert_eq!(
@@ -316,7 +334,11 @@ mod tests {
     fn overloads_show_as_ongoing_when_they_exceed_the_capacity() {
         let (mut log, start) = (IncidentLog::default(), Instant::now());
         for (second, method) in (0..10).flat_map(|second| (0..100).map(move |at| (second, at))) {
-            log.record((Overloaded, &method.to_string(), ""), None, 1, start + SECOND * second);
+            log.record(
+                Occurrence::new(Overloaded, &method.to_string(), ""),
+                1,
+                start + SECOND * second,
+            );
         }
         let read = log.read(start + SECOND * 9);
         assert!(

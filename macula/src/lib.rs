@@ -33,7 +33,6 @@ mod builder;
 #[cfg(feature = "dht")]
 pub mod dht;
 pub mod directory;
-#[doc(hidden)]
 pub mod disk;
 mod error;
 #[cfg(feature = "fleets")]
@@ -55,6 +54,14 @@ pub mod trust;
 mod util;
 mod wire;
 mod wire_keys;
+
+/// The rules of `policy.toml`, which nebula's plugin `Authorize` shares.
+pub mod rules {
+    pub use crate::trust::access::rule::{
+        MAX_RULES, MalformedRule, Rule, Subject, Verdict, Who, exact_methods, matches,
+        needs_name_or_tags,
+    };
+}
 
 pub use error::{ServeError, StartError};
 pub use incidents::{Incident, IncidentCause, IncidentKind};
@@ -78,6 +85,6 @@ pub use nebula_util::sync;
 pub use nebula_util::text;
 pub use reports::{MemberChange, MemberEvent, PeerState, Refusal};
 pub use reports::{Traffic, TrafficCount};
-pub use trust::sources::TrustSettings;
+pub use trust::files::sources::TrustSettings;
 
 pub use transport::{Faults, MemoryNetwork, NatMapping, Transport};

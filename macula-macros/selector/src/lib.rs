@@ -15,6 +15,8 @@ mod unknown;
 
 pub use named::{matches_only_named, named_nodes};
 pub use parse::{SelectorFault, SelectorParseError, parse, parse_with_names};
-pub use selector::{Selector, SelectorExpr, expression, is_bare, node, quoted, short_name, tag};
+pub use selector::{
+    Selector, SelectorExpr, expression, is_bare, node, quoted, rejecting_clause, short_name, tag,
+};
 pub use topology::is_hidden;
 pub use unknown::{UnknownInSelector, closest, suggestion};

@@ -58,24 +58,6 @@ impl Selector {
         }
     }
 
-    /// The first clause that does not match the node, formatted for an error (`lacks &db`,
-    /// `excluded by !@backup`), or `None` if the selector matches.
-    #[doc(hidden)]
-    pub fn rejecting_clause(&self, name: &str, tags: &BTreeSet<String>) -> Option<String> {
-        // Nested `All`s are flattened, so checking one level is enough.
-        let clauses = match &*self.0 {
-            SelectorExpr::All(clauses) => clauses,
-            _ => std::slice::from_ref(self),
-        };
-        let clause = clauses.iter().find(|clause| !clause.matches(name, tags))?;
-        Some(match &*clause.0 {
-            SelectorExpr::Any | SelectorExpr::Tag(_) => format!("lacks {clause}"),
-            SelectorExpr::Node(_) => format!("is not {clause}"),
-            SelectorExpr::Not(_) => format!("excluded by {clause}"),
-            SelectorExpr::All(_) | SelectorExpr::Either(_) => format!("matches none of {clause}"),
-        })
-    }
-
     /// All node names in the expression, including negated ones, sorted and without duplicates.
     pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
         self.collect_leaves(|expr| match expr {
@@ -220,6 +202,27 @@ pub enum SelectorExpr {
 /// method.
 pub fn expression(selector: &Selector) -> &SelectorExpr {
     &selector.0
+}
+
+/// The first clause that does not match the node, formatted for an error (`lacks &db`,
+/// `excluded by !@backup`), or `None` if the selector matches.
+pub fn rejecting_clause(
+    selector: &Selector,
+    name: &str,
+    tags: &BTreeSet<String>,
+) -> Option<String> {
+    // Nested `All`s are flattened, so checking one level is enough.
+    let clauses = match &*selector.0 {
+        SelectorExpr::All(clauses) => clauses,
+        _ => std::slice::from_ref(selector),
+    };
+    let clause = clauses.iter().find(|clause| !clause.matches(name, tags))?;
+    Some(match &*clause.0 {
+        SelectorExpr::Any | SelectorExpr::Tag(_) => format!("lacks {clause}"),
+        SelectorExpr::Node(_) => format!("is not {clause}"),
+        SelectorExpr::Not(_) => format!("excluded by {clause}"),
+        SelectorExpr::All(_) | SelectorExpr::Either(_) => format!("matches none of {clause}"),
+    })
 }
 
 impl Selector {
@@ -388,7 +391,7 @@ pub(crate) mod tests {
             for (name, tags) in universe() {
                 let (expected, found) = (naive.eval(&name, &tags), selector.matches(&name, &tags));
                 prop_assert_eq!(found, expected, "{} on {}", selector, name);
-                prop_assert_eq!(selector.rejecting_clause(&name, &tags).is_none(), expected);
+                prop_assert_eq!(rejecting_clause(&selector, &name, &tags).is_none(), expected);
             }
         }
 
@@ -464,15 +467,15 @@ pub(crate) mod tests {
     #[test]
     fn rejecting_clause_is_the_first_that_does_not_match() {
         let selector = tag("db") & !node("backup") & (tag("eu") | tag("us"));
-        let why = |name, tags| selector.rejecting_clause(name, &tags);
+        let why = |name, tags| rejecting_clause(&selector, name, &tags);
         assert_eq!(why("db@h", tags(["db", "eu"])), None);
         assert_eq!(why("db@h", tags(["eu"])).unwrap(), "lacks &db");
         assert_eq!(why("backup@h", tags(["db", "eu"])).unwrap(), "excluded by !@backup");
         assert_eq!(why("db@h", tags(["db"])).unwrap(), "matches none of &eu | &us");
         let only = node("db");
-        assert_eq!(only.rejecting_clause("web", &tags([])).unwrap(), "is not @db");
+        assert_eq!(rejecting_clause(&only, "web", &tags([])).unwrap(), "is not @db");
         let nothing = !Selector::any();
-        assert_eq!(nothing.rejecting_clause("web", &tags([])).unwrap(), "excluded by !*");
+        assert_eq!(rejecting_clause(&nothing, "web", &tags([])).unwrap(), "excluded by !*");
     }
 
     #[test]

@@ -117,8 +117,8 @@ impl SourceText {
                 }
                 TokenTree::Ident(ident) => self.push(&ident.unraw().to_string(), ident.span()),
                 other => {
-                    let text =
-                        string_literal(other).map_or_else(|| other.to_string(), |text| quoted(&text));
+                    let text = string_literal(other)
+                        .map_or_else(|| other.to_string(), |text| quoted(&text));
                     self.push(&text, other.span());
                 }
             }

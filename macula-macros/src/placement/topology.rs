@@ -36,14 +36,8 @@ pub(crate) fn expand(tokens: TokenStream) -> TokenStream {
     };
     let mut errors = CompileErrors::default();
     let path = input.path.value();
-    let (node_tags, is_loaded) = match load_nodes(&path) {
-        Ok(node_tags) => (node_tags, true),
-        Err(error) => {
-            errors.at(&input.path, error);
-            (NodeTags::default(), false)
-        }
-    };
-    let module = module(&krate, &input, &node_tags, is_loaded, &mut errors);
+    let loaded = load_nodes(&path).map_err(|error| errors.at(&input.path, error)).ok();
+    let module = module(&krate, &input, loaded.as_ref(), &mut errors);
     let errors = errors.into_tokens();
     quote!(#module #errors)
 }
@@ -163,16 +157,17 @@ fn load_nodes(path: &str) -> Result<NodeTags, String> {
 fn module(
     krate: &TokenStream,
     input: &TopologyInput,
-    node_tags: &NodeTags,
-    is_loaded: bool,
+    loaded: Option<&NodeTags>,
     errors: &mut CompileErrors,
 ) -> TokenStream {
     let TopologyInput { attrs, vis, name, path } = input;
+    let no_nodes = NodeTags::default();
+    let node_tags = loaded.unwrap_or(&no_nodes);
     let path_str = path.value();
     let path_suffix = format!("/{path_str}");
     let included = quote!(::core::concat!(::core::env!("CARGO_MANIFEST_DIR"), #path_suffix));
     // Recompiles the crate when the file changes; a missing file has already been reported.
-    let tracked = is_loaded.then(|| {
+    let tracked = loaded.map(|_| {
         quote!(
             const _: &[u8] = ::core::include_bytes!(#included);
         )

@@ -271,7 +271,8 @@ fn context_comes_first(sig: &Signature, errors: &mut CompileErrors) {
             );
         } else if let Some(keyword) = reference.mutability {
             errors.at(keyword, "the context must be a shared reference; write `&Context`");
-        } else if let Some(lifetime) = reference.lifetime.as_ref().filter(|lifetime| lifetime.ident == "static")
+        } else if let Some(lifetime) =
+            reference.lifetime.as_ref().filter(|lifetime| lifetime.ident == "static")
         {
             errors.at(lifetime, "the context lives only as long as the call; write `&Context`");
         }

@@ -53,17 +53,17 @@ impl Argument {
             argument.canonical = target.clone();
             argument.wire_type = target.clone();
             argument.to_wire = quote!(::core::convert::Into::into(#name));
-            sendable::check(target, SUBJECT, true, errors);
+            sendable::check(target, SUBJECT, errors);
         } else if let Some(target) = conversion_target("AsRef") {
             argument.canonical = borrowed::owned_canonical(target);
             argument.wire_type = borrowed::owned_wire_type(target);
             let borrowed = borrowed::conversion_impl(target);
             argument.to_wire = quote!(#borrowed::copy(::core::convert::AsRef::as_ref(&#name)));
-            sendable::check(target, SUBJECT, false, errors);
+            sendable::check_pointee(target, SUBJECT, errors);
         } else if borrowed::borrows(&declared) {
             argument.read_borrowed(errors);
         } else {
-            sendable::check(&declared, SUBJECT, true, errors);
+            sendable::check(&declared, SUBJECT, errors);
         }
         argument
     }
@@ -71,7 +71,7 @@ impl Argument {
     fn set_stream(&mut self, item: &Type, errors: &mut CompileErrors) {
         self.is_stream = true;
         self.wire_type = item.clone();
-        sendable::check(item, "an item", true, errors);
+        sendable::check(item, "an item", errors);
     }
 
     /// A boxed or opaque stream is sent like an `Incoming`. An `Err` item terminates the call.
@@ -108,7 +108,7 @@ impl Argument {
             (Some(to_wire), Some(from_wire)) if !any(declared, is_static) => {
                 self.to_wire = to_wire;
                 self.from_wire = from_wire;
-                sendable::check(&self.canonical, SUBJECT, true, errors);
+                sendable::check(&self.canonical, SUBJECT, errors);
             }
             _ => sendable::report_borrowed(declared, SUBJECT, errors),
         }

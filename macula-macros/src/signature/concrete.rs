@@ -69,8 +69,10 @@ impl ConcreteTypes {
             };
             let name = &parameter.ident;
             let Some(index) = bindings.iter().position(|binding| binding.name == *name) else {
-                let example =
-                    item.generics.type_params().map(|parameter| format!("{} = String", parameter.ident));
+                let example = item
+                    .generics
+                    .type_params()
+                    .map(|parameter| format!("{} = String", parameter.ident));
                 let example = example.collect::<Vec<_>>().join(", ");
                 let advice = format!("specify each with `#[service(types = \"{example}\")]`");
                 errors.at(
@@ -131,7 +133,9 @@ impl ConcreteTypes {
         if let ReturnType::Type(_, ty) = &mut sig.output {
             substitute(ty);
         }
-        for predicate in sig.generics.where_clause.iter_mut().flat_map(|clause| &mut clause.predicates) {
+        for predicate in
+            sig.generics.where_clause.iter_mut().flat_map(|clause| &mut clause.predicates)
+        {
             if let WherePredicate::Type(predicate) = predicate {
                 substitute(&mut predicate.bounded_ty);
             }
@@ -151,7 +155,8 @@ impl ConcreteTypes {
             return find(&self.aliases, name);
         }
         let segments = path.path.segments.iter().collect::<Vec<_>>();
-        let parameter = |name: &Ident| self.parameters.iter().find(|(parameter, _)| parameter.name == *name);
+        let parameter =
+            |name: &Ident| self.parameters.iter().find(|(binding, _)| binding.name == *name);
         match segments[..] {
             _ if path.qself.is_some() || path.path.leading_colon.is_some() => None,
             [only] => Some(parameter(&only.ident)?.0.ty.clone()),
@@ -187,8 +192,11 @@ pub(super) fn alias_name(path: &TypePath) -> Option<&Ident> {
 /// The trait that `T::Name` is assumed to refer to: the first bound of `T` that is not a common
 /// marker trait.
 fn first_bound(item: &ItemTrait, name: &Ident) -> Option<syn::Path> {
-    let inline_bounds =
-        item.generics.type_params().filter(|parameter| parameter.ident == *name).flat_map(|parameter| &parameter.bounds);
+    let inline_bounds = item
+        .generics
+        .type_params()
+        .filter(|parameter| parameter.ident == *name)
+        .flat_map(|parameter| &parameter.bounds);
     let predicates = item.generics.where_clause.iter().flat_map(|clause| &clause.predicates);
     let in_clause = predicates.filter_map(|predicate| match predicate {
         WherePredicate::Type(predicate) => {
@@ -200,7 +208,8 @@ fn first_bound(item: &ItemTrait, name: &Ident) -> Option<syn::Path> {
     inline_bounds.chain(in_clause.flatten()).find_map(|bound| {
         let TypeParamBound::Trait(bound) = bound else { return None };
         let last = &bound.path.segments.last()?.ident;
-        let is_marker = ["Send", "Sync", "Sized", "Clone", "Debug"].iter().any(|marker| last == marker);
+        let is_marker =
+            ["Send", "Sync", "Sized", "Clone", "Debug"].iter().any(|marker| last == marker);
         (!is_marker).then(|| bound.path.clone())
     })
 }

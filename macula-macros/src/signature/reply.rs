@@ -48,7 +48,7 @@ impl Reply {
         } else if borrowed::borrows(value) {
             to_owned = copy_value(&declared, value, errors);
         } else if !may_borrow_a_stream(value) {
-            sendable::check(value, "a reply", true, errors);
+            sendable::check(value, "a reply", errors);
         }
         error.inspect(|error| check_error(error, errors));
         let with_owned_value = |to_owned_type: fn(&Type) -> Type| match to_owned {
@@ -139,7 +139,7 @@ fn may_borrow_a_stream(ty: &Type) -> bool {
 
 fn check_item(item: &Type, errors: &mut CompileErrors) {
     let (value, error) = result_arguments(item).unwrap_or((item, None));
-    sendable::check(value, "an item", true, errors);
+    sendable::check(value, "an item", errors);
     error.inspect(|error| check_error(error, errors));
 }
 
@@ -149,12 +149,15 @@ fn check_error(error: &Type, errors: &mut CompileErrors) {
         let is_rejected = match ty {
             Type::Path(path) => sendable::reject_self(path, "an error", errors),
             Type::Reference(reference)
-                if reference.lifetime.as_ref().is_some_and(|lifetime| lifetime.ident == "static") =>
+                if reference
+                    .lifetime
+                    .as_ref()
+                    .is_some_and(|lifetime| lifetime.ident == "static") =>
             {
                 false
             }
             Type::Reference(_) | Type::ImplTrait(_) => {
-                sendable::check(ty, "an error", true, errors);
+                sendable::check(ty, "an error", errors);
                 true
             }
             _ => false,
@@ -170,7 +173,7 @@ fn copy_value(declared: &Type, value: &Type, errors: &mut CompileErrors) -> Opti
         sendable::report_borrowed(value, "a reply", errors);
         return None;
     };
-    sendable::check(&borrowed::canonical(value), "a reply", true, errors);
+    sendable::check(&borrowed::canonical(value), "a reply", errors);
     Some(match result_arguments(declared) {
         Some(_) => quote!(::core::result::Result::map(#reply, |#reply| #to_owned)),
         None => to_owned,

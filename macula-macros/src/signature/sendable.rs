@@ -9,8 +9,8 @@ use crate::recover::CompileErrors;
 use crate::syntax::{self, ungrouped};
 
 /// Checks an owned type and the types inside it. `subject` names the type's role in messages, such
-/// as `an argument`. If `sized` is false, the type is behind a pointer, as in `Box<str>`.
-pub(super) fn check(ty: &Type, subject: &str, sized: bool, errors: &mut CompileErrors) {
+/// as `an argument`.
+pub(super) fn check(ty: &Type, subject: &str, errors: &mut CompileErrors) {
     match ungrouped(ty) {
         Type::Reference(_) => report_borrowed(ty, subject, errors),
         Type::ImplTrait(opaque) => report_opaque_type(opaque, subject, errors),
@@ -34,7 +34,6 @@ pub(super) fn check(ty: &Type, subject: &str, sized: bool, errors: &mut CompileE
         Type::Never(ty) => {
             errors.at(ty, format!("{subject} cannot have the type `!`, which has no values"))
         }
-        Type::Slice(slice) if !sized => check(&slice.elem, subject, true, errors),
         Type::Slice(slice) => {
             let item = syntax::type_to_string(&slice.elem);
             errors.at(
@@ -42,10 +41,21 @@ pub(super) fn check(ty: &Type, subject: &str, sized: bool, errors: &mut CompileE
                 format!("{subject} must have a size known at compile time; write `Vec<{item}>`"),
             );
         }
-        Type::Array(array) => check(&array.elem, subject, true, errors),
-        Type::Tuple(tuple) => tuple.elems.iter().for_each(|ty| check(ty, subject, true, errors)),
-        Type::Path(path) => check_path(path, subject, sized, errors),
+        Type::Array(array) => check(&array.elem, subject, errors),
+        Type::Tuple(tuple) => tuple.elems.iter().for_each(|ty| check(ty, subject, errors)),
+        Type::Path(path) if path.path.is_ident("str") => errors
+            .at(path, format!("{subject} must have a size known at compile time; write `String`")),
+        Type::Path(path) => check_path(path, subject, errors),
         _ => {}
+    }
+}
+
+/// Like [`check`], for a type that may be unsized because it is behind a pointer, as in `Box<str>`.
+pub(super) fn check_pointee(ty: &Type, subject: &str, errors: &mut CompileErrors) {
+    match ungrouped(ty) {
+        Type::Slice(slice) => check(&slice.elem, subject, errors),
+        Type::Path(path) => check_path(path, subject, errors),
+        _ => check(ty, subject, errors),
     }
 }
 
@@ -92,8 +102,9 @@ fn report_opaque_type(opaque: &TypeImplTrait, subject: &str, errors: &mut Compil
 /// Rejects `Self`, `Self::Name` and `Alias<Self>`. Returns whether the path is one of them.
 pub(super) fn reject_self(path: &TypePath, subject: &str, errors: &mut CompileErrors) -> bool {
     const REPLACE: &str = "replace `Self` with a concrete type";
-    let is_container =
-        |name: &Ident| ["Option", "Vec", "Box", "Arc", "Result"].iter().any(|container| name == container);
+    let is_container = |name: &Ident| {
+        ["Option", "Vec", "Box", "Arc", "Result"].iter().any(|container| name == container)
+    };
     let advice = if let Some(name) = associated_name(path) {
         let is_stream = name.to_string().ends_with("Stream");
         let example = if is_stream { "BoxStream<'static, Result<T, E>>" } else { "String" };
@@ -116,22 +127,20 @@ pub(super) fn reject_self(path: &TypePath, subject: &str, errors: &mut CompileEr
     true
 }
 
-fn check_path(path: &TypePath, subject: &str, sized: bool, errors: &mut CompileErrors) {
+fn check_path(path: &TypePath, subject: &str, errors: &mut CompileErrors) {
     if reject_self(path, subject, errors) {
         return;
     }
-    if sized && path.path.is_ident("str") {
-        errors
-            .at(path, format!("{subject} must have a size known at compile time; write `String`"));
-    }
+
     for segment in &path.path.segments {
         let PathArguments::AngleBracketed(arguments) = &segment.arguments else { continue };
-        let sized = ["Option", "Result", "Vec"].iter().any(|name| segment.ident == name);
+        let is_inline = ["Option", "Result", "Vec"].iter().any(|name| segment.ident == name);
         for (index, argument) in arguments.args.iter().enumerate() {
             let is_error = segment.ident == "Result" && index == 1;
             match argument {
                 GenericArgument::Type(ty) if is_error && matches!(ungrouped(ty), Type::Never(_)) => {}
-                GenericArgument::Type(ty) => check(ty, subject, sized, errors),
+                GenericArgument::Type(ty) if is_inline => check(ty, subject, errors),
+                GenericArgument::Type(ty) => check_pointee(ty, subject, errors),
                 GenericArgument::Lifetime(lifetime) if lifetime.ident != "static" => errors.at(
                     lifetime,
                     format!(

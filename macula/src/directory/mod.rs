@@ -28,7 +28,7 @@
 //!   small, unsigned, opaque blobs, and expire after a minute.
 //!
 //! # Limits
-//! A record is at most [`MAX_RECORD_BYTES`] long, and the other constants here limit its fields. A
+//! A record is at most 64 KiB long, and the other constants here limit its fields. A
 //! directory holds at most 16 384 nodes and rejects any more. A fact is at most 192 bytes. If a
 //! node signs two different records with the same version, replicas may diverge, but only for that
 //! node. Members that forward a fact can tamper with it.
@@ -39,17 +39,15 @@ pub(crate) mod encoding;
 pub(crate) mod facts;
 pub(crate) mod record;
 pub(crate) mod replica;
-#[doc(hidden)]
 pub mod standing;
 mod view;
 
-#[doc(hidden)]
 pub use crate::wire_keys::FEED_EVENT_METADATA;
 pub use encoding::Metadata;
+pub(crate) use record::MAX_RECORD_BYTES;
 pub use record::{
-    Field, MAX_ADDRS, MAX_CLASS_BYTES, MAX_METADATA, MAX_METADATA_KEY_BYTES,
-    MAX_METADATA_VALUE_BYTES, MAX_METHODS, MAX_NAME_BYTES, MAX_NODE_NAME_BYTES, MAX_RECORD_BYTES,
-    MAX_SERVICES, MAX_TAG_BYTES, MAX_TAGS, MAX_VERSION_BYTES, MethodRecord, NodeRecord, NodeStatus,
-    OptionalFields, RecordError, ServiceRecord,
+    Field, MAX_METADATA, MAX_METADATA_KEY_BYTES, MAX_METADATA_VALUE_BYTES, MAX_METHODS,
+    MAX_NAME_BYTES, MAX_NODE_NAME_BYTES, MAX_SERVICES, MAX_TAG_BYTES, MAX_TAGS, MAX_VERSION_BYTES,
+    MethodRecord, NodeRecord, NodeStatus, OptionalFields, RecordError, ServiceRecord,
 };
 pub use view::{Changes, NodeView, Provider, View};

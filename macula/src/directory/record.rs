@@ -23,7 +23,7 @@ use crate::text::is_hidden;
 use crate::util::optional_fields::optional_fields;
 
 /// Maximum size of a signed record in bytes, including its signature.
-pub const MAX_RECORD_BYTES: usize = 64 * 1024;
+pub(crate) const MAX_RECORD_BYTES: usize = 64 * 1024;
 /// Maximum length of a node name, in bytes. The name must not be empty.
 pub const MAX_NODE_NAME_BYTES: usize = 255;
 /// Maximum number of tags per node.
@@ -31,7 +31,7 @@ pub const MAX_TAGS: usize = 64;
 /// Maximum length of a tag, in bytes. A tag must not be empty.
 pub const MAX_TAG_BYTES: usize = 64;
 /// Maximum number of addresses per node.
-pub const MAX_ADDRS: usize = 8;
+const MAX_ADDRS: usize = 8;
 /// Maximum number of services per node.
 pub const MAX_SERVICES: usize = 256;
 /// Maximum number of methods per service.
@@ -41,7 +41,7 @@ pub const MAX_NAME_BYTES: usize = 128;
 /// Maximum length of a service version, in bytes. The version may be empty.
 pub const MAX_VERSION_BYTES: usize = 32;
 /// Maximum length of a service class, in bytes. The class may be empty.
-pub const MAX_CLASS_BYTES: usize = 64;
+const MAX_CLASS_BYTES: usize = 64;
 /// Maximum number of metadata pairs per service.
 pub const MAX_METADATA: usize = 16;
 /// Maximum length of a metadata key, in bytes. A key must not be empty.
@@ -72,7 +72,7 @@ pub struct NodeRecord {
     /// The tags that selectors match, at most [`MAX_TAGS`] of 1 to [`MAX_TAG_BYTES`] bytes.
     #[serde(deserialize_with = "deserialize_tags")]
     pub tags: BTreeSet<String>,
-    /// The addresses of the node, best first, at most [`MAX_ADDRS`]. The flow label and the scope
+    /// The addresses of the node, best first, at most eight. The flow label and the scope
     /// of an IPv6 address are only valid on one machine and are not sent.
     #[serde(deserialize_with = "deserialize_bounded::<_, _, MAX_ADDRS>")]
     pub addrs: Vec<SocketAddr>,
@@ -127,7 +127,7 @@ pub struct ServiceRecord {
     /// The methods of the service, at most [`MAX_METHODS`].
     #[serde(deserialize_with = "deserialize_bounded::<_, _, MAX_METHODS>")]
     pub methods: Vec<MethodRecord>,
-    /// The operator-defined class of the service: at most [`MAX_CLASS_BYTES`] bytes, may be empty.
+    /// The operator-defined class of the service: at most 64 bytes, may be empty.
     pub class: String,
     /// The start time, in milliseconds since the Unix epoch on the node's wall clock.
     pub started: u64,
@@ -154,7 +154,6 @@ impl NodeRecord {
     }
 
     /// Whether the node has announced that it shuts down.
-    #[doc(hidden)]
     pub fn announces_shutdown(&self) -> bool {
         self.status != NodeStatus::Serving
     }

@@ -1,5 +1,5 @@
 //! The *standing* of a node's services: what its directory record says about them beyond their
-//! methods. Not a stable API.
+//! methods.
 //!
 //! A record lists only the services that the node advertises. Quorum calls must also count the
 //! replicas that are starting or have withdrawn, so a standing tells whether the node advertises a
@@ -88,26 +88,22 @@ pub fn service_hash(name: &str) -> u64 {
 
 impl NodeRecord {
     /// The standings of the services that are not advertised, or that declare a count.
-    #[doc(hidden)]
     pub fn standings(&self) -> &[Standing] {
         &self.optional.standings.services
     }
 
     /// The standing of the service with this [hash](service_hash), if it has one.
-    #[doc(hidden)]
     pub fn standing(&self, service: u64) -> Option<&Standing> {
         self.standings().iter().find(|standing| standing.service == service)
     }
 
     /// The phase of the service with this [hash](service_hash), if it resynchronizes.
-    #[doc(hidden)]
     pub fn resync_phase(&self, service: u64) -> Option<ResyncPhase> {
         let mut phases = self.optional.standings.phases.iter();
         phases.find(|(hash, _)| *hash == service).map(|(_, phase)| *phase)
     }
 
     /// The tag that the node has declared as its replica group, if the node has that tag.
-    #[doc(hidden)]
     pub fn replica_group(&self) -> Option<&str> {
         self.optional.standings.group.as_deref().filter(|tag| self.tags.contains(*tag))
     }

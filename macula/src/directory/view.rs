@@ -135,7 +135,6 @@ impl View {
     /// Whether the access policy lets a provider receive the calls of the service whose name
     /// `is_service` accepts. Being a provider is not enough: the policy grants names, and a node
     /// can list any wire id under a name that it may serve.
-    #[doc(hidden)]
     pub fn permits(&self, provider: &NodeId, is_service: impl Fn(&str) -> bool) -> bool {
         let lists_service =
             |record: &NodeRecord| record.services.iter().any(|service| is_service(&service.name));

@@ -109,42 +109,19 @@ impl Cookie {
         Self(digits)
     }
 
-    /// Returns the realm's cluster secret from the first of these sources that exists:
-    ///
-    /// 1. `explicit`, which the program passes;
-    /// 2. `env`, the value of `MACULA_COOKIE`;
-    /// 3. the file `<dir>/<realm>.cookie`, which only its owner may read (mode 0600);
-    /// 4. a newly generated secret, which is written to that file. Nodes that race to create the
-    ///    file all get the same secret.
-    ///
-    /// # Errors
-    ///
-    /// A source that exists but is invalid is an error and is never skipped: see [`CookieError`].
-    pub fn resolve(
-        explicit: Option<Cookie>,
-        realm: &str,
-        env: Option<String>,
-        dir: Option<&Path>,
-    ) -> Result<Self, CookieError> {
-        if let Some(cookie) = explicit {
-            return Ok(cookie);
-        }
-        if let Some(value) = env {
-            return Self::new(value);
-        }
-
-        let path = Self::path(realm, dir)?;
+    /// Reads a cookie file, or creates it with a new secret. Nodes that race to create the file all
+    /// get the same secret.
+    pub(crate) fn read_or_create(path: &Path) -> Result<Self, CookieError> {
         let generate = || {
             let Self(mut line) = Self::generate();
             line.push(b'\n');
             line
         };
-        let line = PrivateFile::new(&path).read_or_create(Self::MAX_FILE_BYTES, generate);
-        Self::from_file_line(path, line)
+        let line = PrivateFile::new(path).read_or_create(Self::MAX_FILE_BYTES, generate);
+        Self::from_file_line(path.to_owned(), line)
     }
 
     /// Reads a cookie file. Returns `None` if it does not exist.
-    #[doc(hidden)]
     pub fn read(path: &Path) -> Result<Option<Self>, CookieError> {
         let line = PrivateFile::new(path).read(Self::MAX_FILE_BYTES).transpose();
         line.map(|line| Self::from_file_line(path.to_owned(), line)).transpose()
@@ -200,7 +177,6 @@ impl Cookie {
     }
 
     /// Exposes the secret.
-    #[doc(hidden)]
     pub fn as_bytes(&self) -> &[u8] {
         &self.0
     }
@@ -281,43 +257,37 @@ mod tests {
         assert_eq!(format!("{:?}", Cookie::new("secret").unwrap()), "Cookie(..)");
     }
 
+    fn resolve(realm: &str, dir: Option<&Path>) -> Result<Cookie, CookieError> {
+        Cookie::read_or_create(&Cookie::path(realm, dir)?)
+    }
+
     #[test]
-    fn cookie_comes_from_the_first_available_source() {
+    fn cookie_file_is_created_once_per_realm() {
         let temp = tempfile::tempdir().unwrap();
         let dir = temp.path().join("macula");
-        let explicit = || Some(Cookie::new("builder").unwrap());
-        let env = || Some("env".to_owned());
-        let resolve = |explicit, env| Cookie::resolve(explicit, "r", env, Some(&dir)).unwrap();
-        assert_eq!(resolve(explicit(), env()).as_bytes(), b"builder");
-        assert_eq!(resolve(None, env()).as_bytes(), b"env");
-        assert!(!dir.exists(), "no file is created when a secret is configured");
-
-        let made = resolve(None, None);
-        assert_eq!(resolve(None, None).as_bytes(), made.as_bytes());
+        let made = resolve("r", Some(&dir)).unwrap();
+        assert_eq!(resolve("r", Some(&dir)).unwrap().as_bytes(), made.as_bytes());
         let kept = fs::read(dir.join("r.cookie")).unwrap();
         assert_eq!(kept, [made.as_bytes(), b"\n"].concat());
-        let other = Cookie::resolve(None, "other", None, Some(&dir)).unwrap();
+        let other = resolve("other", Some(&dir)).unwrap();
         assert_ne!(other.as_bytes(), made.as_bytes());
     }
 
     #[test]
     fn invalid_cookie_source_is_an_error() {
         let temp = tempfile::tempdir().unwrap();
-        let resolve = |realm, env: Option<&str>| {
-            Cookie::resolve(None, realm, env.map(str::to_owned), Some(temp.path())).unwrap_err()
-        };
-        assert_matches!(resolve("r", Some("")), CookieError::Empty);
-        assert_matches!(resolve("../r", None), CookieError::Realm(_));
+        let nowhere = resolve("r", None).unwrap_err();
+        let resolve = |realm| resolve(realm, Some(temp.path())).unwrap_err();
+        assert_matches!(resolve("../r"), CookieError::Realm(_));
 
         let path = temp.path().join("r.cookie");
         PrivateFile::new(&path).replace(b"\n").unwrap();
-        assert_matches!(resolve("r", None), CookieError::EmptyFile { .. });
+        assert_matches!(resolve("r"), CookieError::EmptyFile { .. });
         PrivateFile::new(&path).replace(&[b'x'; 4097]).unwrap();
-        assert_matches!(resolve("r", None), CookieError::TooLong { len: 4097 });
+        assert_matches!(resolve("r"), CookieError::TooLong { len: 4097 });
         PrivateFile::new(&path).replace(&[b'x'; 9000]).unwrap();
-        assert_matches!(resolve("r", None), CookieError::File(FileError::TooLarge { .. }));
+        assert_matches!(resolve("r"), CookieError::File(FileError::TooLarge { .. }));
 
-        let nowhere = Cookie::resolve(None, "r", None, None).unwrap_err();
         assert_matches!(nowhere, CookieError::NoDirectory);
     }
 
@@ -327,10 +297,10 @@ mod tests {
         use std::os::unix::fs::PermissionsExt;
 
         let temp = tempfile::tempdir().unwrap();
-        Cookie::resolve(None, "r", None, Some(temp.path())).unwrap();
+        resolve("r", Some(temp.path())).unwrap();
         let path = temp.path().join("r.cookie");
         fs::set_permissions(&path, fs::Permissions::from_mode(0o644)).unwrap();
-        let error = Cookie::resolve(None, "r", None, Some(temp.path())).unwrap_err().to_string();
+        let error = resolve("r", Some(temp.path())).unwrap_err().to_string();
         assert!(error.contains(&format!("chmod 600 '{}'", path.display())), "{error}");
     }
 
@@ -338,7 +308,7 @@ mod tests {
     fn concurrent_starts_create_one_cookie() {
         let temp = tempfile::tempdir().unwrap();
         let cookies: Vec<Cookie> = std::thread::scope(|scope| {
-            let resolve = || Cookie::resolve(None, "r", None, Some(temp.path())).unwrap();
+            let resolve = || resolve("r", Some(temp.path())).unwrap();
             let racers: Vec<_> = (0..8).map(|_| scope.spawn(resolve)).collect();
             racers.into_iter().map(|racer| racer.join().unwrap()).collect()
         });

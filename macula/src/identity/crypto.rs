@@ -114,7 +114,9 @@ pub(super) fn public_key(spki: &[u8]) -> Option<NodeId> {
 /// are rejected, as are signatures whose first half is a weak key.
 pub(super) fn verify(key: &[u8; 32], message: &[u8], signature: &[u8; 64]) -> bool {
     let is_weak = signature.first_chunk().is_none_or(is_weak) || is_weak(key);
-    !is_weak && ed25519().is_some_and(|algorithm| algorithm.verify_signature(key, message, signature).is_ok())
+    !is_weak
+        && ed25519()
+            .is_some_and(|algorithm| algorithm.verify_signature(key, message, signature).is_ok())
 }
 
 fn ed25519() -> Option<&'static dyn SignatureVerificationAlgorithm> {

@@ -110,7 +110,7 @@ impl SecretKey {
         self.id
     }
 
-    /// Signs `message` deterministically. Verify the signature with [`NodeId::verify`].
+    /// Signs `message` deterministically.
     pub fn sign(&self, message: &[u8]) -> [u8; 64] {
         crypto::sign(&*self.signing_key(), message)
     }
@@ -135,6 +135,7 @@ impl SecretKey {
         }
         .ok_or_else(malformed)
     }
+
     /// Reads the key from an environment variable, in the format of a key file.
     pub(crate) fn from_env(variable: &str) -> Result<Self, KeyError> {
         let value =
@@ -156,7 +157,7 @@ impl NodeId {
     ///
     /// Verification is strict (RFC 8032, with small-order keys rejected), so no signature is valid
     /// for two messages. If the id is not a valid key, verification always fails.
-    pub fn verify(&self, message: &[u8], signature: &[u8; 64]) -> bool {
+    pub(crate) fn verify(&self, message: &[u8], signature: &[u8; 64]) -> bool {
         crypto::verify(self.as_bytes(), message, signature)
     }
 }
@@ -171,10 +172,8 @@ impl NodeId {
 ///
 /// Returns [`KeyError::File`] if the generation file is unusable, and
 /// [`KeyError::MalformedGeneration`] if its content is invalid.
-pub fn next_generation(path: &Path, now_ms: u64) -> Result<u64, KeyError> {
-    let mut name = path.as_os_str().to_owned();
-    name.push(".generation");
-    let path = PathBuf::from(name);
+pub(crate) fn next_generation(path: &Path, now_ms: u64) -> Result<u64, KeyError> {
+    let path = path.with_added_extension("generation");
     let file = PrivateFile::new(&path);
 
     create_private_dir(file.directory())?;

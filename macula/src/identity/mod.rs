@@ -10,12 +10,10 @@ pub(crate) mod tls;
 pub(crate) mod tunnel_tls;
 
 pub use cookie::{Cookie, CookieError, config_dir};
-#[doc(hidden)]
 pub use crypto::provider as crypto_provider;
 pub use file::FileError;
 pub(crate) use id::Member;
 pub use id::{NodeId, ParseNodeIdError};
-pub(crate) use key::lock_key_file;
-pub use key::{KeyError, SecretKey, next_generation};
+pub use key::{KeyError, SecretKey};
+pub(crate) use key::{lock_key_file, next_generation};
 pub use realm::{Realm, RealmNameError};
-pub use tls::TlsError;

@@ -63,7 +63,7 @@ impl Realm {
     }
 
     /// Returns the name, which is not secret.
-    pub fn name(&self) -> &str {
+    pub(crate) fn name(&self) -> &str {
         &self.name
     }
 

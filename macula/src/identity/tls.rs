@@ -10,12 +10,11 @@
 
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
+use std::error::Error;
 use std::fmt;
 use std::sync::Arc;
 
-use quinn::crypto::rustls::{
-    HandshakeData, NoInitialCipherSuite, QuicClientConfig, QuicServerConfig,
-};
+use quinn::crypto::rustls::{HandshakeData, QuicClientConfig, QuicServerConfig};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{AlwaysResolvesClientRawPublicKeys, Resumption};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
@@ -50,18 +49,6 @@ pub(crate) struct TlsIdentity {
     has_credential: bool,
 }
 
-/// The TLS library lacks a required feature, so startup failed.
-#[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum TlsError {
-    /// The provider does not support the key, or TLS 1.3.
-    #[error("TLS provider does not support Ed25519 keys with TLS 1.3: {0}")]
-    Provider(#[from] rustls::Error),
-    /// The provider lacks QUIC's initial cipher suite.
-    #[error("TLS provider lacks QUIC's initial cipher suite (AES-128-GCM with SHA-256): {0}")]
-    Cipher(#[from] NoInitialCipherSuite),
-}
-
 impl TlsIdentity {
     pub(crate) fn new(key: &SecretKey) -> Self {
         let public = vec![CertificateDer::from(spki(&key.id()))];
@@ -80,7 +67,7 @@ impl TlsIdentity {
     }
 
     /// Returns the configuration for incoming connections, which requires client authentication.
-    pub(crate) fn server(&self) -> Result<QuicServerConfig, TlsError> {
+    pub(crate) fn server(&self) -> Result<QuicServerConfig, Box<dyn Error>> {
         let protocols: &[_] = if self.has_credential {
             &[CREDENTIAL_ALPN, HIDDEN_CREDENTIAL_ALPN, ALPN, HIDDEN_ALPN]
         } else {
@@ -110,7 +97,7 @@ impl TlsIdentity {
 
     /// Returns the configuration for outgoing connections, which must use a name from
     /// [`server_name`].
-    pub(crate) fn client(&self) -> Result<QuicClientConfig, TlsError> {
+    pub(crate) fn client(&self) -> Result<QuicClientConfig, Box<dyn Error>> {
         let protocols: &[_] = match (self.is_hidden, self.has_credential) {
             (false, false) => &[ALPN],
             (false, true) => &[CREDENTIAL_ALPN, ALPN],

@@ -23,7 +23,7 @@ mod program_file;
 use std::collections::{BTreeMap, BTreeSet};
 use std::env;
 use std::ffi::OsString;
-use std::fs::{self, File, OpenOptions, TryLockError};
+use std::fs::{self, File, TryLockError};
 use std::io::{self, Read, Write};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -172,12 +172,8 @@ impl RealmDir {
         let [temporary, path] =
             ["tmp", "addr"].map(|extension| stem.with_added_extension(extension));
 
-        let mut options = OpenOptions::new();
-        options.write(true).create_new(true);
-        #[cfg(unix)]
-        std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
-        let mut file =
-            options.open(&temporary).map_err(|error| failed("create", &temporary, error))?;
+        let created = disk::private_options().open(&temporary);
+        let mut file = created.map_err(|error| failed("create", &temporary, error))?;
 
         let is_published = match file.try_lock() {
             Ok(()) => writeln!(file, "{addr}")
@@ -216,9 +212,7 @@ impl AddressFile {
 impl Drop for AddressFile {
     fn drop(&mut self) {
         // The lock is still held here. If the file cannot be removed, the next reader removes it.
-        fs::remove_file(&self.path).discard("the next reader removes it");
-        fs::remove_file(self.path.with_extension(program_file::EXTENSION))
-            .discard("the next reader removes it");
+        remove_with_sibling(&self.path);
         // The last node removes the directory. A directory that is not empty remains.
         let _ = self.path.parent().map(fs::remove_dir);
     }
@@ -305,9 +299,7 @@ fn read_or_remove(path: &Path) -> Option<(NodeId, SocketAddr)> {
     // Take a shared lock, so that a reader does not mistake another reader for the owner.
     match file.try_lock_shared() {
         Ok(()) => {
-            fs::remove_file(path).discard("the next reader removes it");
-            fs::remove_file(path.with_extension(program_file::EXTENSION))
-                .discard("the next reader removes it");
+            remove_with_sibling(path);
             return None;
         }
         Err(TryLockError::WouldBlock) if extension == "addr" => {}
@@ -317,6 +309,13 @@ fn read_or_remove(path: &Path) -> Option<(NodeId, SocketAddr)> {
     let content = file.take(MAX_FILE_BYTES).read_to_end(&mut text).ok();
     let addr_from_file_name = || parts.nth(1)?.replace('_', ":").parse().ok();
     Some((id, content.and_then(|_| parse_address(&text)).or_else(addr_from_file_name)?))
+}
+
+/// Removes an address file and its program file.
+fn remove_with_sibling(path: &Path) {
+    for path in [path, &path.with_extension(program_file::EXTENSION)] {
+        fs::remove_file(path).discard("the next reader removes it");
+    }
 }
 
 pub(crate) fn parse_address(content: &[u8]) -> Option<SocketAddr> {

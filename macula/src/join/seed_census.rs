@@ -98,7 +98,8 @@ impl SeedCensus {
                 peers.iter().any(|peer| !peer.is_searching && peer.is_at(*addr, *responder))
             });
             let has_own_family = seed.addrs.keys().any(is_own_family);
-            let addrs = seed.addrs.iter().filter(|(addr, _)| !has_own_family || is_own_family(addr));
+            let addrs =
+                seed.addrs.iter().filter(|(addr, _)| !has_own_family || is_own_family(addr));
             for (addr, node) in addrs {
                 tie_breaker = tie_breaker.or((index == 0).then_some(*addr));
                 let responder = responders.entry(*addr).or_default();

@@ -82,7 +82,8 @@ impl ClaimFilter {
         claim: &MemberClaim,
         from: Option<NodeId>,
         me: &Member,
-        (known, known_count): (Option<&MemberClaim>, usize),
+        known: Option<&MemberClaim>,
+        known_count: usize,
         now: Instant,
     ) -> ClaimVerdict {
         let claimed = claim.id();
@@ -402,7 +403,8 @@ mod tests {
             &claim,
             from,
             &member_with_generation(9, 5),
-            (known, 1),
+            known,
+            1,
             origin(),
         )
     }
@@ -447,7 +449,7 @@ mod tests {
             (member_with_generation(9, 5), MemberClaim::alive(member_with_generation(2, 5)));
         let evaluate = |filter: &mut ClaimFilter, generation| {
             let claim = MemberClaim::down(member_with_generation(2, generation));
-            filter.evaluate(&claim, None, &me, (Some(&known), 1), origin())
+            filter.evaluate(&claim, None, &me, Some(&known), 1, origin())
         };
         assert_eq!(evaluate(&mut filter, 5), ClaimVerdict::Verify);
         assert_eq!(evaluate(&mut filter, 6), ClaimVerdict::Drop);
@@ -474,7 +476,7 @@ mod tests {
         for n in 20..30 {
             let claim = MemberClaim::alive(member_with_generation(n, 1));
             let mut evaluate = |nodes| {
-                filter.evaluate(&claim, None, &member_with_generation(9, 5), (None, nodes), now)
+                filter.evaluate(&claim, None, &member_with_generation(9, 5), None, nodes, now)
             };
             assert_eq!((evaluate(1), evaluate(2)), (ClaimVerdict::Accept, ClaimVerdict::Drop));
         }

@@ -1,5 +1,6 @@
 use futures_util::FutureExt;
 use nebula_util::discard::Discard as _;
+use nebula_util::wait::or_pending;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until};
 
@@ -77,13 +78,7 @@ impl MembershipMachine {
         mut emit: impl FnMut(MembershipOutput),
     ) {
         loop {
-            let due = self.due();
-            let timer = async {
-                match due {
-                    Some(at) => sleep_until(at).await,
-                    None => std::future::pending().await,
-                }
-            };
+            let timer = or_pending(self.due().map(sleep_until));
             tokio::select! {
                 biased;
                 input = inputs.recv() => match input {

@@ -336,12 +336,7 @@ impl TrustEnforcer {
 
         let checked = known.map_or_else(verify, Ok).and_then(|mut certificate| {
             let revocations = self.local.trust.revocations.lock();
-            policy.recheck_member(
-                &mut certificate,
-                (&record.name, &record.tags),
-                &revocations,
-                now,
-            )?;
+            policy.recheck_member(&mut certificate, record, &revocations, now)?;
             Ok(certificate)
         });
 
@@ -408,8 +403,7 @@ impl TrustEnforcer {
 
             let revocations = self.local.trust.revocations.lock();
             state.retain_certificates(|record, certificate| {
-                let member = (&*record.name, &record.tags);
-                let Err(error) = policy.recheck_member(certificate, member, &revocations, now)
+                let Err(error) = policy.recheck_member(certificate, record, &revocations, now)
                 else {
                     return true;
                 };

@@ -196,7 +196,8 @@ async fn listener_handshake(
 }
 
 fn check_member_role(proofs: &PeerProofs) -> Result<(), AdmissionError> {
-    let checked = proofs.certificate.as_ref().map_or(Ok(()), |certificate| certificate.check_role());
+    let checked =
+        proofs.certificate.as_ref().map_or(Ok(()), |certificate| certificate.check_role());
     checked.map_err(AdmissionError::Certificate)
 }
 

@@ -1,23 +1,17 @@
-//! The QUIC endpoint of a node, and [`PortProbe`], which detects whether a process listens at a
-//! port.
+//! The QUIC endpoint of a node.
 //!
 //! # Sockets
 //! An [`Endpoint`] runs quinn on a UDP or in-memory socket. If the node uses relays or TCP, two
 //! wrappers lie in between: quinn, [`RelaySocket`], [`TunnelSocket`], the real socket. Each wrapper
 //! handles the packets for its own range of virtual addresses, and passes all others down. So a
 //! peer's address alone tells which kind of path leads to it.
-//!
-//! # Port probes
-//! A killed process does not close its connections, so QUIC keeps waiting for it. But its OS
-//! answers a datagram to a closed port with ICMP "port unreachable" (RFC 1122, section 4.1.3.1),
-//! which only a socket connected to that port receives. Live nodes ignore a probe, because it is
-//! not a valid packet.
+
+mod port_probe;
 
 use std::io;
-use std::io::ErrorKind;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use nebula_util::discard::Discard as _;
 use quinn::{
@@ -27,6 +21,7 @@ use quinn::{
 use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+pub(crate) use self::port_probe::PortProbe;
 use super::congestion::BoundedCubicFactory;
 use super::memory::MemoryNetworkRuntime;
 use super::relay::node_addr::NodeIdPrefix;
@@ -130,25 +125,11 @@ impl Endpoint {
         limits: &Limits,
         relays: Option<RelayConfig>,
     ) -> Result<Self, StartError> {
-        // The relay adds overhead to each packet. Relayed connections are usually short-lived, so
-        // MTU discovery is not worthwhile.
-        let mut relayed = transport_config(limits, INITIAL_MTU, INITIAL_MTU);
-        relayed.mtu_discovery_config(None);
-
-        // A tunnel batches its writes, so larger packets and segmentation offload gain little.
-        // Offload would also keep a 12 KB buffer for each of a relay's connections.
-        let mut tunnelled = transport_config(limits, INITIAL_MTU, INITIAL_MTU);
-        tunnelled.mtu_discovery_config(None).enable_segmentation_offload(false);
-
-        let transport = ConfigByPath {
-            loopback: Arc::new(transport_config(limits, LOOPBACK_MTU, LOOPBACK_MTU)),
-            relayed: Arc::new(relayed),
-            tunnelled: Arc::new(tunnelled),
-            remote: Arc::new(transport_config(limits, INITIAL_MTU, REMOTE_MTU)),
-        };
+        let transport = transport_by_path(limits);
 
         // All paths share the TLS settings, and differ only in their transport settings.
-        let crypto = |error| StartError::Crypto { reason: format!("{error}") };
+        let crypto =
+            |error: Box<dyn std::error::Error>| StartError::Crypto { reason: error.to_string() };
         let mut server = ServerConfig::with_crypto(Arc::new(identity.server().map_err(crypto)?));
         server.max_incoming(limits.max_admissions);
         server.time_source(Arc::new(TokenAgeClock::new()));
@@ -389,6 +370,25 @@ fn report_small_buffer(socket: &UdpSocket) {
     }
 }
 
+fn transport_by_path(limits: &Limits) -> ConfigByPath<Arc<TransportConfig>> {
+    // The relay adds overhead to each packet. Relayed connections are usually short-lived, so
+    // MTU discovery is not worthwhile.
+    let mut relayed = transport_config(limits, INITIAL_MTU, INITIAL_MTU);
+    relayed.mtu_discovery_config(None);
+
+    // A tunnel batches its writes, so larger packets and segmentation offload gain little.
+    // Offload would also keep a 12 KB buffer for each of a relay's connections.
+    let mut tunnelled = transport_config(limits, INITIAL_MTU, INITIAL_MTU);
+    tunnelled.mtu_discovery_config(None).enable_segmentation_offload(false);
+
+    ConfigByPath {
+        loopback: Arc::new(transport_config(limits, LOOPBACK_MTU, LOOPBACK_MTU)),
+        relayed: Arc::new(relayed),
+        tunnelled: Arc::new(tunnelled),
+        remote: Arc::new(transport_config(limits, INITIAL_MTU, REMOTE_MTU)),
+    }
+}
+
 /// Builds the QUIC transport configuration.
 ///
 /// Until a peer has authenticated, it may open one stream with 16 KiB of buffer, and have 64 KiB of
@@ -421,81 +421,8 @@ fn transport_config(limits: &Limits, initial_mtu: u16, max_mtu: u16) -> Transpor
     transport
 }
 
-/// The probe payload, too short to be a QUIC packet.
-const PROBE: [u8; 1] = [0];
-/// How long a remote peer may still answer a dial after its port refused a probe, because a
-/// firewall may block the probe but allow the connection.
-const REFUSAL_GRACE_PERIOD: Duration = Duration::from_millis(500);
-
-/// A probe datagram that tests whether a UDP port is closed.
-#[derive(Debug)]
-pub(crate) struct PortProbe {
-    socket: UdpSocket,
-    is_local: bool,
-}
-
-impl PortProbe {
-    /// Sends a probe.
-    ///
-    /// # Errors
-    /// Fails if the OS is out of sockets or has no route to the address.
-    pub(crate) fn send(addr: SocketAddr) -> io::Result<Self> {
-        let addr = SocketAddr::new(addr.ip().to_canonical(), addr.port());
-        let unspecified: IpAddr = match addr {
-            SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
-            SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
-        };
-
-        let socket = UdpSocket::bind((unspecified, 0))?;
-        socket.set_nonblocking(true)?;
-        socket.connect(addr)?;
-        socket.send(&PROBE)?;
-        // A machine that sends to one of its own addresses uses that address as the source.
-        let is_local = addr.ip().is_loopback() || socket.local_addr()?.ip() == addr.ip();
-        Ok(Self { socket, is_local })
-    }
-
-    /// Whether the port is on this machine, so that refusals are immediate and cross no network.
-    pub(crate) const fn is_local(&self) -> bool {
-        self.is_local
-    }
-
-    /// Whether the OS has reported the port as closed. The error is reported only once, so call
-    /// this only once.
-    pub(crate) fn is_refused(&self) -> bool {
-        self.socket.recv(&mut [0]).is_err_and(|error| is_refusal(&error))
-    }
-
-    /// Sends another datagram from the same socket, and returns whether a probe has been refused.
-    pub(crate) fn is_refused_again(&self) -> bool {
-        self.socket.send(&PROBE).is_err_and(|error| is_refusal(&error))
-    }
-
-    /// Resolves when the port refuses a probe. Never resolves if the port is open or no error is
-    /// reported.
-    pub(crate) async fn until_refused(addr: SocketAddr) {
-        if let Ok(Self { socket, is_local }) = Self::send(addr)
-            && let Ok(socket) = tokio::net::UdpSocket::from_std(socket)
-            && socket.recv(&mut [0]).await.is_err_and(|error| is_refusal(&error))
-        {
-            if !is_local {
-                tokio::time::sleep(REFUSAL_GRACE_PERIOD).await;
-            }
-            return;
-        }
-        std::future::pending().await
-    }
-}
-
-/// Windows reports a refusal as a connection reset.
-fn is_refusal(error: &io::Error) -> bool {
-    matches!(error.kind(), ErrorKind::ConnectionRefused | ErrorKind::ConnectionReset)
-}
-
 #[cfg(test)]
 mod tests {
-    use tokio::time::timeout;
-
     use super::*;
     use crate::identity::SecretKey;
 
@@ -543,34 +470,6 @@ mod tests {
                 assert!(path.current_mtu >= initial_mtu);
                 assert!(!probed || initial_mtu == INITIAL_MTU, "{path:?}");
             }
-        }
-    }
-
-    fn listener(ip: &str) -> UdpSocket {
-        UdpSocket::bind((ip.parse::<IpAddr>().unwrap(), 0)).unwrap()
-    }
-
-    #[tokio::test]
-    async fn port_refuses_a_probe_when_its_socket_is_closed() {
-        for (ip, mapped) in [("127.0.0.1", "::ffff:127.0.0.1"), ("::1", "::1")] {
-            let listener = listener(ip);
-            let port = listener.local_addr().unwrap().port();
-            let addr = SocketAddr::new(mapped.parse().unwrap(), port);
-            let probe = PortProbe::send(addr).unwrap();
-            assert!(probe.is_local() && !probe.is_refused(), "{ip}");
-            let waits = timeout(Duration::from_millis(50), PortProbe::until_refused(addr));
-            assert!(waits.await.is_err(), "{ip}");
-            assert!(!probe.is_refused_again() && !probe.is_refused(), "{ip}");
-            drop(listener);
-            // macOS delivers loopback packets asynchronously.
-            let refused = async {
-                while !probe.is_refused_again() && !probe.is_refused() {
-                    tokio::task::yield_now().await;
-                }
-            };
-            assert!(timeout(Duration::from_secs(10), refused).await.is_ok(), "{ip}");
-            let refused = timeout(Duration::from_secs(10), PortProbe::until_refused(addr));
-            assert!(refused.await.is_ok(), "{ip}");
         }
     }
 }

@@ -17,31 +17,30 @@ mod fault;
 mod flows;
 mod links;
 mod nat;
+mod socket;
 mod streams;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::io::{self, IoSliceMut};
+use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
 use std::time::Duration;
 
-use quinn::udp::{RecvMeta, Transmit};
-use quinn::{AsyncUdpSocket, UdpPoller};
+use quinn::AsyncUdpSocket;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::delivery::MemoryNetworkRuntime;
-use self::delivery::{Datagram, SocketInbox};
+use self::delivery::SocketInbox;
 pub use self::fault::Faults;
 use self::fault::{ArrivalDelays, SimulatedPath};
 use self::flows::Flows;
 use self::links::MemoryLink;
 use self::nat::Nat;
 pub use self::nat::NatMapping;
+use self::socket::MemorySocket;
 use self::streams::ListenerEntry;
 pub(crate) use self::streams::MemoryListener;
 use crate::reports::TrafficCount;
@@ -49,8 +48,6 @@ use crate::sync::Mutex;
 
 /// The first port assigned when binding port 0, from the IANA dynamic range.
 const FIRST_FREE_PORT: u16 = 49152;
-/// The number of datagrams that quinn may send in one call.
-const TRANSMIT_SEGMENTS: usize = 10;
 
 /// A source and a destination address.
 type LinkDirection = (SocketAddr, SocketAddr);
@@ -298,7 +295,8 @@ impl MemoryNetworkState {
     /// arrival times.
     fn route(
         &mut self,
-        (source, to): LinkDirection,
+        source: SocketAddr,
+        to: SocketAddr,
         datagram: &[u8],
     ) -> Option<(SocketAddr, Arc<SocketInbox>, ArrivalDelays)> {
         let bytes = datagram.len();
@@ -318,109 +316,6 @@ impl MemoryNetworkState {
             return None;
         }
         Some((apparent_source, self.inboxes.get(&to)?.clone(), arrivals))
-    }
-}
-
-struct MemorySocket {
-    network: MemoryNetwork,
-    inbox: Arc<SocketInbox>,
-}
-
-impl MemorySocket {
-    fn addr(&self) -> SocketAddr {
-        *self.inbox.addr.lock()
-    }
-}
-
-impl fmt::Debug for MemorySocket {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("MemorySocket").field("addr", &self.addr()).finish_non_exhaustive()
-    }
-}
-
-impl Drop for MemorySocket {
-    fn drop(&mut self) {
-        let mut state = self.network.state.lock();
-        // An unplugged socket no longer owns its address, which another socket may have bound.
-        if state.inboxes.get(&self.addr()).is_some_and(|inbox| Arc::ptr_eq(inbox, &self.inbox)) {
-            state.inboxes.remove(&self.addr());
-        }
-    }
-}
-
-impl AsyncUdpSocket for MemorySocket {
-    fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
-        Box::pin(AlwaysWritablePoller)
-    }
-
-    fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        if self.inbox.is_paused() {
-            return Ok(());
-        }
-        let size = transmit.segment_size.unwrap_or(transmit.contents.len());
-        for content in transmit.contents.chunks(size.max(1)) {
-            let direction = (self.addr(), transmit.destination);
-            let route = self.network.state.lock().route(direction, content);
-            let Some((from, inbox, [first, second])) = route else { continue };
-            let ecn = transmit.ecn;
-            for delay in first.into_iter().chain(second) {
-                inbox.push(delay, Datagram { from, ecn, content: content.into() });
-            }
-        }
-        Ok(())
-    }
-
-    fn poll_recv(
-        &self,
-        cx: &mut Context<'_>,
-        bufs: &mut [IoSliceMut<'_>],
-        meta: &mut [RecvMeta],
-    ) -> Poll<io::Result<usize>> {
-        let mut queue = self.inbox.lock();
-        let mut received = 0;
-        for (buf, meta) in bufs.iter_mut().zip(meta) {
-            let datagram = if received == 0 {
-                std::task::ready!(queue.poll_due(cx))
-            } else if let Some(datagram) = queue.pop_due() {
-                datagram
-            } else {
-                break;
-            };
-            // Longer datagrams are truncated, as by the kernel.
-            let len = datagram.content.len().min(buf.len());
-            buf[..len].copy_from_slice(&datagram.content[..len]);
-            *meta = RecvMeta {
-                addr: datagram.from,
-                len,
-                stride: len,
-                ecn: datagram.ecn,
-                dst_ip: Some(self.addr().ip()),
-            };
-            received += 1;
-        }
-        Poll::Ready(Ok(received))
-    }
-
-    fn local_addr(&self) -> io::Result<SocketAddr> {
-        Ok(self.addr())
-    }
-
-    fn max_transmit_segments(&self) -> usize {
-        TRANSMIT_SEGMENTS
-    }
-
-    fn may_fragment(&self) -> bool {
-        false
-    }
-}
-
-/// Sending never blocks: datagrams that do not fit are dropped.
-#[derive(Debug)]
-struct AlwaysWritablePoller;
-
-impl UdpPoller for AlwaysWritablePoller {
-    fn poll_writable(self: Pin<&mut Self>, _cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(Ok(()))
     }
 }
 

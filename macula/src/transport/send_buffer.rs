@@ -89,6 +89,7 @@ impl SendBuffer {
 
 /// Splits the chunks at [`MAX_CHUNK`] without copying. Returns `None` if none is longer.
 pub(super) fn split_long(chunks: &[Bytes]) -> Option<Vec<Bytes>> {
-    let parts = chunks.iter().flat_map(|chunk| chunk.chunks(MAX_CHUNK).map(|part| chunk.slice_ref(part)));
+    let parts =
+        chunks.iter().flat_map(|chunk| chunk.chunks(MAX_CHUNK).map(|part| chunk.slice_ref(part)));
     chunks.iter().any(|chunk| chunk.len() > MAX_CHUNK).then(|| parts.collect())
 }

@@ -4,9 +4,11 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::SystemTime;
 
+use nebula_util::utc::Utc;
+
 use super::certificates::signed::MAX_SIGNED_BYTES;
 use super::revocation::MAX_REVOCATIONS;
-use super::{Role, SpiffeIdError, Utc};
+use super::{Role, SpiffeIdError};
 use crate::identity::FileError;
 use crate::text::Safe;
 

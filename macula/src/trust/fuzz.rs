@@ -82,9 +82,11 @@ pub(crate) fn policy(bytes: &[u8]) {
     match (parse_policy(bytes), crate::text::decode(bytes)) {
         (Ok(policy), Ok(text)) => {
             let commented = parse_policy(format!("{text}\n# A comment.").as_bytes());
-            assert_eq!(commented.map(|policy| policy.status), Ok(policy.status));
+            assert_eq!(commented.map(|commented| commented.status), Ok(policy.status));
         }
-        (parsed, _) => assert!(parsed.is_err_and(|error| error.starts_with("line ")), "it names no line"),
+        (parsed, _) => {
+            assert!(parsed.is_err_and(|error| error.starts_with("line ")), "it names no line")
+        }
     }
 }
 
@@ -98,7 +100,9 @@ pub(crate) fn token(bytes: &[u8]) {
         if let Ok(token) = text.parse::<Token>() {
             let id = token.certificate().id.to_string();
             assert_eq!(id, "spiffe://cluster.local/nebula/sample/leaf/till-7/eu", "it is forged");
-            assert!(token.expose().parse::<Token>().is_ok_and(|token| token.seeds() == token.seeds()));
+            assert!(
+                token.expose().parse::<Token>().is_ok_and(|copy| copy.seeds() == token.seeds())
+            );
         }
     }
 }

@@ -82,7 +82,6 @@
 
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
-#[doc(hidden)]
 pub mod access;
 pub(crate) mod certificates;
 mod error;
@@ -100,12 +99,9 @@ mod tests;
 
 pub use self::certificates::certificate::Certificate;
 pub use self::certificates::spiffe::{Role, SpiffeId, SpiffeIdError};
-#[doc(hidden)]
-pub use self::certificates::time::Utc;
 pub(crate) use self::certificates::time::unix_seconds;
 pub use self::files::token::Token;
-#[doc(inline)]
-pub use access::{PolicyMode, PolicyStatus};
+pub use access::policy::{PolicyMode, PolicyStatus};
 pub use error::{CertificateError, RevokeError, TrustError};
 pub use revocation::Revocation;
 pub use status::TrustStatus;

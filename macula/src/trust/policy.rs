@@ -3,7 +3,6 @@
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -233,18 +232,18 @@ impl TrustPolicy {
         self.certs.as_ref().ok_or(CertificateError::Missing)?.verifier.recheck(certificate, now)
     }
 
-    /// Like [`recheck`](Self::recheck), for the certificate of a member with this name and these
-    /// tags. It first applies the current identity rules to the certificate.
+    /// Like [`recheck`](Self::recheck), for the certificate of the member with this
+    /// record. It first applies the current identity rules to the certificate.
     pub(crate) fn recheck_member(
         &self,
         certificate: &mut Arc<Certificate>,
-        (name, tags): (&str, &BTreeSet<String>),
+        record: &NodeRecord,
         revocations: &RevocationSet,
         now: u64,
     ) -> Result<(), CertificateError> {
         self.certs.as_ref().ok_or(CertificateError::Missing)?.verifier.remap(certificate)?;
         self.recheck(certificate, revocations, now)?;
-        certificate.check_member(name, tags)
+        certificate.check_member(&record.name, &record.tags)
     }
 
     /// The fingerprint of the access policy; empty without one.

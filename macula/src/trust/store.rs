@@ -7,6 +7,7 @@ use std::time::SystemTime;
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
+use nebula_util::utc::Utc;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -14,7 +15,7 @@ use super::access::MethodAccessFn;
 use super::access::audit::AuditLog;
 use super::policy::{PeerProofs, ProofError, TrustPolicy};
 use super::revocation::{Entry, RevocationSet};
-use super::{Certificate, CertificateError, Revocation, RevokeError, Utc, unix_seconds};
+use super::{Certificate, CertificateError, Revocation, RevokeError, unix_seconds};
 use crate::sync::Mutex;
 use crate::text::Safe;
 
@@ -63,7 +64,11 @@ impl TrustStore {
         policy: &TrustPolicy,
         peer: &mut PeerProofs,
     ) -> Result<(), ProofError> {
-        policy.check_peer(peer, |certificate| self.revocations.lock().check(certificate), self.now())
+        policy.check_peer(
+            peer,
+            |certificate| self.revocations.lock().check(certificate),
+            self.now(),
+        )
     }
 
     /// See [`Mesh::check_certificate`](crate::Mesh::check_certificate).

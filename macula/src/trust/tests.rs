@@ -310,6 +310,25 @@ fn only_a_member_without_certificates_creates_a_cookie() {
 }
 
 #[test]
+fn configured_cookie_overrides_the_variable_and_creates_no_file() {
+    let dir = tempfile::tempdir().unwrap();
+    let resolve = |cookie: Option<&str>, variable: &str| {
+        let cookie = cookie.map(|cookie| crate::identity::Cookie::new(cookie).unwrap());
+        let settings = TrustSettings { cookie, ..TrustSettings::default() };
+        let env = |name: &str| (name == "MACULA_COOKIE").then(|| variable.into());
+        let sources =
+            TrustSources::resolve(settings, "shop", MissingCookie::Create, Some(dir.path()), env)?;
+        Ok::<_, StartError>(sources.read_cookies()?[0].cookie_fingerprint())
+    };
+    let fingerprint = |cookie: &str| crate::identity::Cookie::new(cookie).unwrap().fingerprint();
+
+    assert_eq!(resolve(Some("builder"), "env").unwrap(), fingerprint("builder"));
+    assert_eq!(resolve(None, "env").unwrap(), fingerprint("env"));
+    assert_matches!(resolve(None, ""), Err(StartError::Cookie(CookieError::Empty)));
+    assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
+}
+
+#[test]
 fn certificates_and_a_cookie_need_the_switch() {
     let dir = tempfile::tempdir().unwrap();
     let count = |cookie, switch| {

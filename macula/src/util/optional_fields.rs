@@ -64,7 +64,7 @@ impl FieldWriter {
     pub(crate) fn put<T: Default + PartialEq + Serialize>(&mut self, number: u32, value: &T) {
         if *value != T::default() {
             let mut encoded = Vec::new();
-            crate::wire::put_postcard(&mut encoded, value);
+            postcard::to_extend(value, &mut encoded).unwrap_or_default();
             self.0.push((number, encoded.into()));
         }
     }

@@ -110,9 +110,11 @@ type ByteCounts = [usize; 256];
 
 fn byte_counts(bytes: &[u8]) -> ByteCounts {
     let mut counts = [0; 256];
-    bytes
-        .iter()
-        .for_each(|byte| counts.get_mut(usize::from(*byte)).into_iter().for_each(|count| *count += 1));
+    for byte in bytes {
+        if let Some(count) = counts.get_mut(usize::from(*byte)) {
+            *count += 1;
+        }
+    }
     counts
 }
 
@@ -336,7 +338,9 @@ impl<'b> Comparison<'b> {
             }
             _ => input.push(cbor::MAP_INDEFINITE),
         }
-        [earlier, &entry.repeat(copies), after].iter().for_each(|part| input.extend_from_slice(part));
+        [earlier, &entry.repeat(copies), after]
+            .iter()
+            .for_each(|part| input.extend_from_slice(part));
         Some(input)
     }
 }

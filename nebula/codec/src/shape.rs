@@ -8,7 +8,7 @@
 //! does not cover the names of types.
 
 mod short_tuples;
-pub(crate) mod unread_fields;
+mod unread_fields;
 
 use std::any::type_name;
 use std::collections::BTreeSet;
@@ -16,7 +16,7 @@ use std::collections::BTreeSet;
 use nebula_util::probing;
 
 use crate::Format;
-use crate::read::probe::TypeProbe;
+use crate::read::probe::{FirstSample, TypeProbe};
 use crate::read::{ValueReader, read_next, take};
 use crate::shape::short_tuples::ShortTuples;
 use crate::shape::unread_fields::UnknownFields;
@@ -58,7 +58,7 @@ pub fn shape_of<T: Wire>() -> Result<u64, ShapeError> {
             }
             Some(round_trip(&value))
         };
-        let (hash, probe) = find_shape(name, false, check_sample)?;
+        let (hash, probe) = find_shape(name, FirstSample::Zero, check_sample)?;
         let is_symmetric =
             random_values_round_trip(probe, check_sample) && !unknown.has_unread_field();
         is_symmetric.then_some(hash).ok_or(asymmetric(name))
@@ -69,7 +69,7 @@ pub fn shape_of<T: Wire>() -> Result<u64, ShapeError> {
 
 /// Returns CBOR-encoded values of `T`, covering as many of its forms as can be found.
 pub fn samples_of<T: Wire>() -> Vec<Vec<u8>> {
-    find_samples::<T>(false).0
+    find_samples::<T>(FirstSample::Zero).0
 }
 
 /// The names of the fields or variants of each struct or enum in a type, including aliases.
@@ -78,15 +78,15 @@ pub type Names = BTreeSet<&'static [&'static str]>;
 /// Like [`samples_of`], with values that are not zero or empty, so that `skip_serializing_if` rarely
 /// omits them. If they cover the whole type, also returns its names.
 pub fn filled_samples_of<T: Wire>() -> (Vec<Vec<u8>>, Option<Names>) {
-    let (samples, probe) = find_samples::<T>(true);
+    let (samples, probe) = find_samples::<T>(FirstSample::Nonzero);
     (samples, probe.map(|probe| probe.names().collect()))
 }
 
-fn find_samples<T: Wire>(uses_nonzero_samples: bool) -> (Vec<Vec<u8>>, Option<Box<TypeProbe>>) {
+fn find_samples<T: Wire>(first_sample: FirstSample) -> (Vec<Vec<u8>>, Option<Box<TypeProbe>>) {
     let probe = move || {
         let mut samples = Vec::new();
         // Even if the shape cannot be determined, some samples have been found.
-        let shape = find_shape(type_name::<T>(), uses_nonzero_samples, &mut |reader| {
+        let shape = find_shape(type_name::<T>(), first_sample, &mut |reader| {
             let mut sample = Vec::new();
             if encode(&read_next::<T>(reader).ok()?, Format::Cbor, &mut sample).is_ok() {
                 samples.push(sample);
@@ -154,11 +154,11 @@ fn run_pass(
 /// recorded it. The function is not generic, so it is compiled only once.
 fn find_shape(
     name: &'static str,
-    uses_nonzero_samples: bool,
+    first_sample: FirstSample,
     check_sample: &mut SampleCheckFn<'_>,
 ) -> Result<(u64, Box<TypeProbe>), ShapeError> {
     let mut needs_names = false;
-    let mut probe = Box::new(TypeProbe::new(name, uses_nonzero_samples));
+    let mut probe = Box::new(TypeProbe::new(name, first_sample));
     for _ in 0..MAX_PASSES {
         let Some((returned, result)) = run_pass(probe, check_sample) else { break };
         probe = returned;

@@ -200,7 +200,11 @@ fn has_matching_tag(schema: &Value, value: &Value) -> bool {
 fn missing_field(schema: &Value, value: &Value) -> Option<String> {
     let required = schema.get("required")?.as_array()?;
     let fields = value.as_object()?;
-    required.iter().filter_map(Value::as_str).find(|field| !fields.contains_key(*field)).map(Into::into)
+    required
+        .iter()
+        .filter_map(Value::as_str)
+        .find(|field| !fields.contains_key(*field))
+        .map(Into::into)
 }
 
 /// Whether a key matches the pattern that inference gives to numeric keys, if `names` has one.

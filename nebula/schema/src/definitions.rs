@@ -87,8 +87,9 @@ impl SchemaDefinitions {
         for schema in self.0.values().chain([schema]) {
             for_each_object(schema, &mut |keywords| {
                 let target = keywords.get(REFERENCE).filter(|target| target.is_string());
-                resolves &= target
-                    .is_none_or(|target| reference_target(target).and_then(|target| self.get(target)).is_some());
+                resolves &= target.is_none_or(|target| {
+                    reference_target(target).and_then(|target| self.get(target)).is_some()
+                });
             });
         }
         resolves
@@ -110,15 +111,15 @@ impl SchemaDefinitions {
                 let name = if number == 1 { stem.to_owned() } else { format!("{stem}{number}") };
                 let is_usable = match added.get(&name) {
                     Some(earlier) => is_structurally_equal(
-                        (&incoming, key),
-                        (&incoming, earlier),
+                        &incoming,
+                        key,
+                        &incoming,
+                        earlier,
                         &mut equal_to_added,
                     ),
-                    None if self.0.contains_key(&name) => is_structurally_equal(
-                        (&incoming, key),
-                        (self, &name),
-                        &mut equal_to_existing,
-                    ),
+                    None if self.0.contains_key(&name) => {
+                        is_structurally_equal(&incoming, key, self, &name, &mut equal_to_existing)
+                    }
                     None => added.insert(name.clone(), key.to_owned()).is_none(),
                 };
                 if is_usable {
@@ -240,8 +241,10 @@ fn rename_references(value: &mut Value, names: &BTreeMap<String, String>) {
 /// Whether two definitions are structurally equal, following references. `equal_pairs` caches the pairs
 /// known to be equal.
 fn is_structurally_equal(
-    (left, left_name): (&SchemaDefinitions, &str),
-    (right, right_name): (&SchemaDefinitions, &str),
+    left: &SchemaDefinitions,
+    left_name: &str,
+    right: &SchemaDefinitions,
+    right_name: &str,
     equal_pairs: &mut BTreeSet<(String, String)>,
 ) -> bool {
     let mut seen = BTreeSet::from([(left_name, right_name)]);

@@ -133,7 +133,9 @@ impl FieldCollector<'_> {
             } else {
                 unknown_schema(&format!("the type of `{field}`, which is not deserialized"))
             };
-            schema.as_object_mut().map(|keywords| keywords.insert("readOnly".to_owned(), true.into()));
+            schema
+                .as_object_mut()
+                .map(|keywords| keywords.insert("readOnly".to_owned(), true.into()));
             seen.serialize_only.insert(field.clone(), schema);
         }
     }

@@ -3,8 +3,8 @@
 use std::borrow::Cow;
 
 use macula::identity::NodeId;
-use macula::trust::access::{MAX_RULES, Subject};
-pub use macula::trust::access::{MalformedRule, Rule, Verdict, Who};
+use macula::rules::{self, MAX_RULES, Subject};
+pub use macula::rules::{MalformedRule, Rule, Verdict, Who};
 use serde::{Deserialize, Serialize};
 
 use super::common::{PluginSettings, require_methods};
@@ -90,10 +90,10 @@ impl AuthorizeConfig {
     fn decide(&self, caller: Option<&Caller>, method: &str) -> Option<(Verdict, Option<usize>)> {
         let is_name_unknown = caller.is_some_and(|node| node.name.is_empty());
         for (index, rule) in self.rules.iter().enumerate() {
-            if rule.matches(caller.map(|node| node as _), method) {
+            if rules::matches(rule, caller.map(|node| node as _), method) {
                 return Some((rule.verdict(), Some(index)));
             }
-            if is_name_unknown && rule.needs_name_or_tags(method) {
+            if is_name_unknown && rules::needs_name_or_tags(rule, method) {
                 return None;
             }
         }
@@ -184,7 +184,7 @@ impl Plugin for Authorize {
     async fn updated(&self, host: &Host) -> Result<Updated> {
         // An unknown method in a rule is probably a typo, and the rule would protect nothing.
         self.settings.load(host, |config| {
-            require_methods(host, config.rules.iter().flat_map(Rule::exact_methods))
+            require_methods(host, config.rules.iter().flat_map(rules::exact_methods))
         })
     }
 

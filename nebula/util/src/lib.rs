@@ -16,4 +16,5 @@ pub mod probing;
 pub mod sync;
 pub mod text;
 pub mod token_bucket;
+pub mod utc;
 pub mod wait;

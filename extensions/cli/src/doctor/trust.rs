@@ -14,8 +14,9 @@ pub(crate) mod policy;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::SystemTime;
 
+use nebula::extend::util::Utc;
 use nebula::nodes::NodeId;
-use nebula::trust::{Certificate, Role, TrustStatus, Utc};
+use nebula::trust::{Certificate, Role, TrustStatus};
 
 use self::authorities::check_authorities;
 use self::cli_files::{check_lost_revocations, check_omitted};

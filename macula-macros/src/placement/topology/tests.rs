@@ -8,7 +8,7 @@ fn module_of(compact: &str) -> (String, String) {
     let declared = syn::parse_str("pub(super) mod cluster = \"n.toml\"").unwrap();
     let mut errors = CompileErrors::default();
     let known = decode_nodes(compact);
-    let module = module(&quote!(::nebula), &declared, &known, true, &mut errors);
+    let module = module(&quote!(::nebula), &declared, Some(&known), &mut errors);
     let file = syn::parse2(module.clone()).unwrap_or_else(|error| panic!("{error}: {module}"));
     (prettyplease::unparse(&file), errors.into_tokens().to_string())
 }

@@ -52,8 +52,7 @@ pub(super) fn expand(service: &ServiceTrait) -> TokenStream {
 fn enum_dispatch_warning(service: &ServiceTrait) -> Option<TokenStream> {
     let attrs = attributes::select(&service.item.attrs, "enum_dispatch");
     let span = syn::spanned::Spanned::span(attrs.first()?);
-    let is_async =
-        |member: &syn::TraitItem| matches!(member, syn::TraitItem::Fn(member) if member.sig.asyncness.is_some());
+    let is_async = |member: &syn::TraitItem| matches!(member, syn::TraitItem::Fn(member) if member.sig.asyncness.is_some());
     let note = "`#[service]` makes each `async fn` return a `Send` future, which `enum_dispatch` cannot \
                 forward; add `#[async_trait]` above `#[enum_dispatch]` and to each impl, or \
                 write the enum's impl with `match`";

@@ -15,14 +15,17 @@ pub(super) fn method_info(service: &ServiceTrait, method: &ApiMethod) -> TokenSt
     let name = &method.wire_name;
     let index = method.index;
     let index = Literal::u16_unsuffixed(index);
-    let signature =
-        syntax::signature(method.args.iter().map(|argument| &argument.canonical), &method.reply.canonical);
+    let signature = syntax::signature(
+        method.args.iter().map(|argument| &argument.canonical),
+        &method.reply.canonical,
+    );
     let options = &method.options;
     let call_settings = &method.options.call_settings;
     let mut builder = quote! {
         __nebula::MethodInfo::new(#service_name, #name, #signature).index(#index)
     };
-    let arguments: Vec<_> = method.values().map(|argument| argument.name.unraw().to_string()).collect();
+    let arguments: Vec<_> =
+        method.values().map(|argument| argument.name.unraw().to_string()).collect();
     builder.extend((!arguments.is_empty()).then(|| quote!(.called_with(&[#(#arguments),*]))));
     builder.extend(source_description(method));
     builder.extend(method.input().is_some().then(|| quote!(.takes_stream())));
@@ -97,7 +100,10 @@ fn signatures_without_trailing_options(method: &ApiMethod) -> Vec<String> {
         method.args.iter().rev().take_while(|argument| is_option(&argument.canonical)).count();
     let signature = |omitted| {
         let remaining_args = method.args.iter().take(method.args.len() - omitted);
-        syntax::signature(remaining_args.map(|argument| &argument.canonical), &method.reply.canonical)
+        syntax::signature(
+            remaining_args.map(|argument| &argument.canonical),
+            &method.reply.canonical,
+        )
     };
     (1..=trailing_option_count).map(signature).collect()
 }

@@ -129,11 +129,13 @@ fn reply_kind_alias(method: &ApiMethod, checks: &mut BoundChecks) -> Option<Toke
 
 /// The types `Args` and `Input`.
 fn arguments(method: &ApiMethod, checks: &mut BoundChecks) -> TokenStream {
-    let types = Vec::from_iter(
-        method.values().map(|argument| checked_value(method, &argument.canonical, &argument.wire_type, checks)),
-    );
-    let input =
-        method.input().map(|input| checked_value(method, &input.wire_type, &input.wire_type, checks));
+    let types =
+        Vec::from_iter(method.values().map(|argument| {
+            checked_value(method, &argument.canonical, &argument.wire_type, checks)
+        }));
+    let input = method
+        .input()
+        .map(|input| checked_value(method, &input.wire_type, &input.wire_type, checks));
     let span = generated_span(method.ident.span());
     let input =
         input.map_or_else(|| quote!(()), |item| quote_spanned!(span=> __nebula::Incoming<#item>));

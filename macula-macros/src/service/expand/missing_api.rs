@@ -30,7 +30,8 @@ pub(super) fn expand(service: &ServiceTrait) -> Option<TokenStream> {
 /// One method for each name, since `#[cfg]` can select among several.
 fn methods_without_api(service: &ServiceTrait) -> Vec<&TraitItemFn> {
     let rejected = service.rejected.iter().map(|method| &method.sig.ident);
-    let mut names = Vec::from_iter(service.methods.iter().map(|method| &method.ident).chain(rejected));
+    let mut names =
+        Vec::from_iter(service.methods.iter().map(|method| &method.ident).chain(rejected));
     let mut methods = Vec::new();
     for item in &service.item.items {
         if let TraitItem::Fn(method) = item

@@ -20,7 +20,8 @@ pub(super) fn expand(service: &ServiceTrait, checks: &mut BoundChecks) -> TokenS
     let path = service.path();
     let client = &service.client;
     let async_trait = &service.async_trait;
-    let types = service.concrete.associated.iter().filter(|binding| binding.is_declared_in(&service.item));
+    let types =
+        service.concrete.associated.iter().filter(|binding| binding.is_declared_in(&service.item));
     let types = types.map(|Binding { name, ty, .. }| quote!(type #name = #ty;));
     let methods = service.methods.iter().map(|method| forward(service, method, checks));
     let missing =
@@ -40,7 +41,8 @@ pub(super) fn expand(service: &ServiceTrait, checks: &mut BoundChecks) -> TokenS
 /// If the client cannot implement a required trait item, generates a definition of that item that
 /// emits the compile error.
 fn unimplementable_item(service: &ServiceTrait, member: &TraitItem) -> Option<TokenStream> {
-    let is_specified = |name: &Ident| service.concrete.associated.iter().any(|binding| binding.name == *name);
+    let is_specified =
+        |name: &Ident| service.concrete.associated.iter().any(|binding| binding.name == *name);
     let error = |name: &Ident, advice: &str, others: &[Ident]| {
         let others = also_applies_note(others);
         let message = format!(
@@ -85,12 +87,12 @@ fn is_required(service: &ServiceTrait, function: &TraitItemFn) -> bool {
 /// The names of the required methods that have the same `#[cfg]`s as `function`.
 fn required_with_same_cfgs(service: &ServiceTrait, function: &TraitItemFn) -> Vec<Ident> {
     let cfgs = |function: &TraitItemFn| {
-        let cfgs = attributes::select(&it.attrs, "cfg");
+        let cfgs = attributes::select(&function.attrs, "cfg");
         quote!(#(#cfgs)*).to_string()
     };
     let names = service.item.items.iter().filter_map(|member| match member {
-        TraitItem::Fn(it) if is_required(service, it) && cfgs(it) == cfgs(function) => {
-            Some(it.sig.ident.clone())
+        TraitItem::Fn(other) if is_required(service, other) && cfgs(other) == cfgs(function) => {
+            Some(other.sig.ident.clone())
         }
         _ => None,
     });

@@ -128,6 +128,7 @@ impl LocalDiscovery {
         if self.address_files.has_left.load(SeqCst) {
             return Vec::new();
         }
+
         let mut peers = BTreeMap::new();
         let mut failure = None;
         let mut has_usable_dir = false;
@@ -147,6 +148,8 @@ impl LocalDiscovery {
                 }
             }
         }
+
+        // One usable directory is enough, and each failure is logged once.
         let failure = failure.filter(|_| !has_usable_dir).map(|failure| failure.to_string());
         if let Some(failure) =
             failure.as_ref().filter(|failure| self.failure.as_ref() != Some(failure))
@@ -159,6 +162,7 @@ impl LocalDiscovery {
             );
         }
         self.failure = failure;
+
         if self.should_log_other_program && !peers.is_empty() {
             self.log_other_program();
         }
@@ -193,12 +197,12 @@ impl LocalDiscovery {
         base: &RuntimeDir,
         is_member: impl Fn(&NodeId, SocketAddr) -> bool,
     ) -> Result<Vec<(NodeId, SocketAddr)>, LocalError> {
-        let Some(this_node) = self.this_node else {
+        let Some((id, addr)) = self.this_node else {
             let directory = RealmDir::existing(base, &self.realm)?;
             return directory.map_or(Ok(Vec::new()), |directory| directory.peers());
         };
         if !self.address_files.is_published_in(base) {
-            let (directory, published) = self.publish_in(base, this_node)?;
+            let (directory, published) = self.publish_in(base, id, addr)?;
             self.address_files.insert(base.clone(), published);
             self.directories.insert(base.clone(), directory);
         }
@@ -209,7 +213,8 @@ impl LocalDiscovery {
     fn publish_in(
         &self,
         base: &RuntimeDir,
-        (id, addr): (NodeId, SocketAddr),
+        id: NodeId,
+        addr: SocketAddr,
     ) -> Result<(RealmDir, AddressFile), LocalError> {
         let mut attempts = 1;
         loop {

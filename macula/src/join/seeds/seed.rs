@@ -202,7 +202,7 @@ fn parse_location(text: &str) -> Option<SeedLocation> {
 /// Parses an address without a port. An IPv6 address must have brackets, because its last group
 /// could otherwise be meant as a port.
 fn parse_bare_ip(host: &str) -> Option<SocketAddr> {
-    let ipv6 = || host.strip_prefix('[')?.strip_suffix(']')?.parse::<Ipv6Addr>().ok();
+    let ipv6 = || host.strip_circumfix('[', ']')?.parse::<Ipv6Addr>().ok();
     let ip = host.parse::<Ipv4Addr>().map(Into::into).ok().or_else(|| Some(ipv6()?.into()))?;
     Some(SocketAddr::new(ip, DEFAULT_PORT))
 }

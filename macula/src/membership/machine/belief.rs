@@ -130,7 +130,7 @@ impl MembershipMachine {
         let known_count = members.len();
         let known = members.find(|known| known.id().id == claim.id().id);
         let me = self.foca.identity();
-        match self.claims.evaluate(claim, from, me, (known, known_count), now) {
+        match self.claims.evaluate(claim, from, me, known, known_count, now) {
             ClaimVerdict::Accept => {
                 drop(members);
                 self.record_if_departed(claim);

@@ -69,7 +69,8 @@ impl MembershipMachine {
             return;
         }
         let members = self.foca.iter_members().map(|known| *known.id());
-        let mut sample: Vec<_> = members.filter(|member| !sweep.sampled.contains(&member.id)).collect();
+        let mut sample: Vec<_> =
+            members.filter(|member| !sweep.sampled.contains(&member.id)).collect();
         if sample.is_empty() || answers >= ENOUGH_ANSWERS {
             let next = Sweep { not_before: Some(now + COOLDOWN), ..Sweep::default() };
             let finished = std::mem::replace(sweep, next);

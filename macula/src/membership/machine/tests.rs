@@ -6,7 +6,7 @@ use bytes::Bytes;
 use super::belief::ClaimSource;
 use super::*;
 use crate::identity::NodeId;
-use crate::membership::Packet;
+use crate::membership::{MembershipInput, Packet};
 
 const SECOND: Duration = Duration::from_secs(1);
 

@@ -13,7 +13,7 @@ use super::cluster::Cluster;
 use super::local::LocalNode;
 use super::shared_key::{DuplicateKeyDetector, DuplicateKeyVerdict};
 use crate::directory::NodeRecord;
-use crate::incidents::{Incident, IncidentCause, IncidentKind, IncidentLog};
+use crate::incidents::{Incident, IncidentCause, IncidentKind, IncidentLog, Occurrence};
 use crate::mesh::Mesh;
 use crate::reports::Refusal;
 use crate::sync::Mutex;
@@ -121,7 +121,7 @@ impl Reporter {
     }
 
     pub(crate) fn note_incident(&self, kind: IncidentKind, subject: &str, detail: &str) {
-        self.incidents.lock().record((kind, subject, detail), None, 1, Instant::now());
+        self.incidents.lock().record(Occurrence::new(kind, subject, detail), 1, Instant::now());
     }
 
     pub(crate) fn note_incident_with_cause(
@@ -131,7 +131,11 @@ impl Reporter {
         subject: &str,
         detail: &str,
     ) {
-        self.incidents.lock().record((kind, subject, detail), Some(cause), 1, Instant::now());
+        self.incidents.lock().record(
+            Occurrence { kind, subject, detail, cause: Some(cause) },
+            1,
+            Instant::now(),
+        );
     }
 
     /// Records a peer that failed admission. `is_hidden_peer` marks a hidden node, such as the CLI, which
@@ -247,8 +251,8 @@ impl Reporter {
 
     /// Records that a method has shed this many calls.
     pub(crate) fn record_overloads(&self, method: &str, count: u64) {
-        let overload = (IncidentKind::Overloaded, method, "");
-        self.incidents.lock().record(overload, None, count, Instant::now());
+        let overload = Occurrence::new(IncidentKind::Overloaded, method, "");
+        self.incidents.lock().record(overload, count, Instant::now());
     }
 
     /// Decides whether a newer record with this node's key is from an earlier run or a duplicate.

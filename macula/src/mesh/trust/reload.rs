@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
+use nebula_util::utc::Utc;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
@@ -26,7 +27,7 @@ use crate::trust::files::sources::{MissingCookie, TrustSources, absolute};
 use crate::trust::policy::TrustPolicy;
 use crate::trust::revocation::{Entry, RevocationSet};
 use crate::trust::store::TrustStore;
-use crate::trust::{CertificateError, RevokeError, Role, TrustError, Utc, unix_seconds};
+use crate::trust::{CertificateError, RevokeError, Role, TrustError, unix_seconds};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Reading the files is most of what an idle leaf does. One with a policy must not lag behind.

@@ -33,7 +33,8 @@ pub(super) fn permit(connection: &Connection) {
 /// Sends a notice if the dialler is revoked and permits one. Closing the connection would discard
 /// unsent data, so this waits for the acknowledgement.
 pub(super) async fn send(connection: &Connection, trust: &TrustStore, dialler: &PeerProofs) {
-    let entry = dialler.certificate.as_ref().and_then(|certificate| trust.revocation_of(certificate));
+    let entry =
+        dialler.certificate.as_ref().and_then(|certificate| trust.revocation_of(certificate));
     let Some(entry) = entry else { return };
     let Some(Ok(mut stream)) = connection.open_uni().now_or_never() else { return };
     let notice = encode(&trust.policy.load().credential, &entry);

@@ -28,7 +28,6 @@ impl ItemBuffer {
 
     /// The receiver rejects any longer item by its length alone, so the rest of such an item need
     /// not be written.
-    #[doc(hidden)]
     pub fn max_item_bytes(&self) -> usize {
         self.max_item_bytes.map_or(usize::MAX, |limit| limit as usize)
     }

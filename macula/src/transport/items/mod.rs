@@ -193,7 +193,8 @@ impl ItemStreams {
         let mut state = self.state.lock();
         let removed = state.receiving.remove(&id);
         if let Some(removed) = &removed {
-            state.fragment_bytes -= removed.fragments.as_ref().map_or(0, |fragments| fragments.len());
+            state.fragment_bytes -=
+                removed.fragments.as_ref().map_or(0, |fragments| fragments.len());
         }
         if !id.is_input
             && let Some(calls) = &mut state.calls
@@ -226,7 +227,8 @@ impl ItemStreams {
         cx: &Context<'_>,
     ) -> Poll<Result<ItemSource, ItemsError>> {
         self.poll_expected(id, cx, |expected| {
-            let is_on_lane = expected.fragments.as_ref().is_some_and(|fragments| !fragments.follows_stream);
+            let is_on_lane =
+                expected.fragments.as_ref().is_some_and(|fragments| !fragments.follows_stream);
             let stream = expected.stream.take().map(ItemSource::Stream);
             stream.or(is_on_lane.then_some(ItemSource::Lane))
         })

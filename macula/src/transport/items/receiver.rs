@@ -74,13 +74,11 @@ impl ItemReader {
     }
 
     /// For a proxy: tells the sender that its input was read only when this reader is dropped.
-    #[doc(hidden)]
     pub fn defer_end(&mut self) {
         self.defers_end = true;
     }
 
     /// For a proxy: restarts the sender's idle timeout, because the final reader has made progress.
-    #[doc(hidden)]
     pub fn report_progress(&mut self) {
         if let Some(bytes) = self.window.grant_for_progress(Instant::now()) {
             self.link.lane.push_if_open(&Message::Credit { id: self.id, bytes });

@@ -87,7 +87,6 @@ impl ItemWriter {
     }
 
     /// Creates a buffer that knows the receiver's limit.
-    #[doc(hidden)]
     pub fn new_buffer(&self) -> ItemBuffer {
         self.link.items.new_buffer()
     }

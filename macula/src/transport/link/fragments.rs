@@ -45,7 +45,8 @@ impl PartialFrames {
     pub(super) fn begin_direct_read(&mut self, socket: &mut SocketReader) {
         let Some((slot, length)) = socket.incomplete_fragment() else { return };
         let has_capacity = |frame: &PartialFrame| {
-            let spare = frame.content.as_ref().map_or(0, |content| content.capacity() - content.len());
+            let spare =
+                frame.content.as_ref().map_or(0, |content| content.capacity() - content.len());
             frame.slot == slot && length <= spare.min(frame.remaining_bytes)
         };
         let Some(index) = self.frames.iter().position(has_capacity) else { return };

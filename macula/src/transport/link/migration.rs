@@ -96,9 +96,10 @@ impl PeerLink {
     /// Reads and writes the lane until either direction ends.
     pub(super) async fn run_lane<R: LinkHandler>(
         &self,
-        (send, recv): (SendStream, RecvStream),
+        lane: super::LaneStream,
         handler: &R,
     ) -> Result<(), ProtocolViolation> {
+        let (send, recv) = lane;
         let handoff = ReadWriteHandoff::default();
         let mut read = pin!(self.read_lane(recv, handler, &handoff));
         let mut write = pin!(self.write_lane(send, handler, &handoff));

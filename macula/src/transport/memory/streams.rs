@@ -78,9 +78,9 @@ impl MemoryNetwork {
     ) -> io::Result<DuplexStream> {
         let listener = self.state.lock().listeners.get(&addr).cloned();
         let (listener, to) = listener.ok_or(ErrorKind::ConnectionRefused)?;
-        for direction in [(from, to), (to, from)] {
-            self.until_open(direction).await;
-            self.sleep_for_latency(direction).await;
+        for (sender, receiver) in [(from, to), (to, from)] {
+            self.until_open(sender, receiver).await;
+            self.sleep_for_latency((sender, receiver)).await;
         }
         let (client, client_end) = duplex(BUFFER);
         let (server, server_end) = duplex(BUFFER);
@@ -111,7 +111,7 @@ impl MemoryNetwork {
         }
     }
 
-    async fn until_open(&self, (from, to): LinkDirection) {
+    async fn until_open(&self, from: SocketAddr, to: SocketAddr) {
         while !self.is_open(from, to) {
             sleep(STALL_CHECK_INTERVAL).await;
         }
@@ -121,9 +121,10 @@ impl MemoryNetwork {
     /// path that stays down would otherwise keep the connection's task alive forever.
     async fn until_deliverable(
         &self,
-        (from, to): LinkDirection,
+        direction: LinkDirection,
         receiver: &mut WriteHalf<DuplexStream>,
     ) -> bool {
+        let (from, to) = direction;
         while !self.is_open(from, to) {
             // An empty write fails only if the other end has been dropped.
             if receiver.write(&[]).await.is_err() {

@@ -1,7 +1,8 @@
 use std::collections::BTreeSet;
 use std::future::poll_fn;
+use std::io::IoSliceMut;
 
-use quinn::udp::EcnCodepoint;
+use quinn::udp::{EcnCodepoint, RecvMeta, Transmit};
 use quinn::{Endpoint, EndpointConfig};
 use tokio::time::timeout;
 

@@ -91,7 +91,7 @@ pub(super) async fn read_head(stream: &mut dyn ByteStream) -> io::Result<String>
         }
         head.push(stream.read_u8().await?);
     }
-    Ok(String::from_utf8_lossy(&head).into_owned())
+    Ok(String::from_utf8_lossy_owned(head))
 }
 
 #[cfg(test)]

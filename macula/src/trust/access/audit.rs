@@ -7,7 +7,7 @@ use tokio::time::Instant;
 use tracing::field::{DisplayValue, display};
 
 use super::{Denial, Permission, Principal};
-use crate::incidents::{IncidentKind, IncidentLog};
+use crate::incidents::{IncidentKind, IncidentLog, Occurrence};
 use crate::sync::Mutex;
 use crate::text::Safe;
 use crate::trust::SpiffeId;
@@ -26,7 +26,7 @@ impl AuditLog {
         let Denial { principal, action, reason, is_enforced } = denial;
         let kind = if *is_enforced { IncidentKind::Denied } else { IncidentKind::WouldDeny };
         let subject = subject(principal, action);
-        self.incidents.lock().record((kind, &subject, reason), None, 1, Instant::now());
+        self.incidents.lock().record(Occurrence::new(kind, &subject, reason), 1, Instant::now());
         self.log(denial);
     }
 

@@ -25,7 +25,8 @@ pub(crate) fn filter_record(
     let mut permitted = Vec::new();
     for service in &record.services {
         let needed = Permission::to_serve(&service.name, |key| service.metadata.get(key));
-        let Some(denial) = needed.and_then(|permission| policy.check(provider, permission).err()) else {
+        let Some(denial) = needed.and_then(|permission| policy.check(provider, permission).err())
+        else {
             permitted.push(service);
             continue;
         };

@@ -53,15 +53,20 @@ impl Rules {
     ) -> Vec<Flaw> {
         let mut flaws = BTreeSet::new();
         for (table, rules) in self.call.tables() {
-            if rules.iter().any(|numbered| numbered.rule.has_methods()) && !methods_in(&table, local).is_empty()
+            if rules.iter().any(|numbered| numbered.rule.has_methods())
+                && !methods_in(&table, local).is_empty()
             {
                 // During a deployment, only other nodes may have a method.
                 let known = methods_in(&table, offered);
-                flaws.extend(rules.iter().filter_map(|numbered| unknown_method(numbered, &table, &known)));
+                flaws.extend(
+                    rules.iter().filter_map(|numbered| unknown_method(numbered, &table, &known)),
+                );
             }
         }
         let is_offered = |name: &str| {
-            offered.iter().any(|service| is_named(&service.name, name) || matches_pattern(&service.name, name))
+            offered.iter().any(|service| {
+                is_named(&service.name, name) || matches_pattern(&service.name, name)
+            })
         };
         let services = local.iter().map(|service| &*service.name);
         let events = Vec::from_iter(services.clone().filter_map(event_of));
@@ -132,7 +137,7 @@ fn methods_in<'s>(table: &str, services: &[&'s ServiceRecord]) -> Vec<&'s str> {
 
 fn unknown_method(numbered: &NumberedRule, table: &str, known: &[&str]) -> Option<Flaw> {
     numbered.rule.unmatched_methods(known).find_map(|method| {
-        let unqualified = method.rsplit('.').next().filter(|known| known.contains(known));
+        let unqualified = method.rsplit('.').next().filter(|name| known.contains(name));
         let hint = match unqualified.map(str::to_owned).or_else(|| resembled(method, known)) {
             Some(near) => format!("; did you mean `{near}`?"),
             // A service that is down may have it.
@@ -146,7 +151,8 @@ fn unknown_method(numbered: &NumberedRule, table: &str, known: &[&str]) -> Optio
 /// The known name that `name` misspells, or that it follows with a method.
 fn resembled(name: &str, known: &[&str]) -> Option<String> {
     let stem = name.rsplit_once('.').map_or(name, |(stem, _)| stem);
-    let same = known.iter().find(|candidate| candidate.eq_ignore_ascii_case(name) || **candidate == stem);
+    let same =
+        known.iter().find(|candidate| candidate.eq_ignore_ascii_case(name) || **candidate == stem);
     same.map(|candidate| (*candidate).to_owned()).or_else(|| closest(name, known.iter().copied()))
 }
 

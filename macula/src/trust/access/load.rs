@@ -27,7 +27,6 @@ impl PolicyStatus {
 
     /// Like [`read`](Self::read), and also describes the rules that can never match, by themselves or
     /// in a cluster with these services.
-    #[doc(hidden)]
     pub fn read_with_flaws(
         path: impl AsRef<Path>,
         services: &[&ServiceRecord],
@@ -42,7 +41,8 @@ impl PolicyStatus {
 /// The policy file of a certificate directory. The case of its name is ignored on all systems,
 /// because a file that is overlooked would permit everything.
 pub(in crate::trust) fn path_in(dir: &Path) -> PathBuf {
-    let names = std::fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.file_name());
+    let names =
+        std::fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.file_name());
     // Lowercase sorts last.
     let found = names.filter(|name| name.eq_ignore_ascii_case(POLICY_FILE)).max();
     dir.join(found.unwrap_or_else(|| POLICY_FILE.into()))

@@ -1,4 +1,4 @@
-//! Authorization by the optional `policy.toml` in the certificate directory. Not a stable API.
+//! Authorization by the optional `policy.toml` in the certificate directory.
 //!
 //! # Guarantee
 //! In the mode `deny`, a node runs a peer's request only if its own policy grants it, and its view
@@ -16,12 +16,13 @@ pub(crate) mod file;
 mod lint;
 pub(super) mod load;
 mod permission;
-mod policy;
-mod rule;
+pub(super) mod policy;
+pub(crate) mod rule;
 #[cfg(test)]
 mod tests;
 
 pub use permission::{MethodAccess, MethodAccessFn, Permission};
+pub use policy::Denial;
 pub(crate) use policy::{AccessPolicy, Principal};
-pub use policy::{Denial, PolicyMode, PolicyStatus};
-pub use rule::{MAX_RULES, MalformedRule, Rule, Subject, Verdict, Who};
+pub(crate) use policy::{PolicyMode, PolicyStatus};
+use rule::{MAX_RULES, Rule, Subject, Verdict};

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::lint::Flaw;
 use super::permission::is_open_event;
-use super::{Permission, Rule, Subject, Verdict};
+use super::{Permission, Rule, Subject, Verdict, rule};
 use crate::directory::ServiceRecord;
 use crate::identity::NodeId;
 use crate::text::Safe;
@@ -49,7 +49,7 @@ impl fmt::Display for PolicyMode {
 /// # fn example(mesh: &macula::Mesh) {
 /// use macula::trust::PolicyMode;
 ///
-/// let is_enforced = mesh.trust_status().policy.is_some_and(|it| it.mode == PolicyMode::Deny);
+/// let is_enforced = mesh.trust_status().policy.is_some_and(|policy| policy.mode == PolicyMode::Deny);
 /// # }
 /// ```
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -226,7 +226,7 @@ impl AccessPolicy {
         permission: Permission<'a>,
     ) -> Option<&'a NumberedRule> {
         let method = if let Permission::Call(_, method) = permission { method } else { "" };
-        let matches = |numbered: &&NumberedRule| numbered.rule.matches(Some(who), method);
+        let matches = |numbered: &&NumberedRule| rule::matches(&numbered.rule, Some(who), method);
         match permission {
             Permission::Call(service, _) => self.rules.call.rules(service).find(matches),
             Permission::Serve(service) => self.rules.serve.rules(service).find(matches),
@@ -263,7 +263,8 @@ fn file_key(permission: Permission<'_>) -> String {
         Permission::RunJobs => return "job_runners".to_owned(),
         Permission::Bridge => return "bridges".to_owned(),
     };
-    let is_bare_key = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
+    let is_bare_key =
+        name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
     let quote = if is_bare_key { "" } else { "\"" };
     format!("{table}.{quote}{}{quote}.{key}", Safe(name))
 }

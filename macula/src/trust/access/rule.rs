@@ -29,7 +29,7 @@ pub trait Subject {
 /// in 64 hexadecimal digits, `@` and a name, or `&` and a tag.
 ///
 /// ```
-/// # mod nebula { pub use macula::trust::access as plugins; }
+/// # mod nebula { pub use macula::rules as plugins; }
 /// use nebula::plugins::{Rule, Who};
 ///
 /// let rule: Rule = "allow &web: find, list_*".parse()?;
@@ -94,19 +94,6 @@ impl Rule {
         self.verdict
     }
 
-    /// Whether the rule matches this call.
-    #[doc(hidden)]
-    pub fn matches(&self, caller: Option<&dyn Subject>, method: &str) -> bool {
-        self.applies_to(method) && self.who.matches(caller)
-    }
-
-    /// Whether the rule applies to the method, and depends on the announced name or tags of the
-    /// caller.
-    #[doc(hidden)]
-    pub fn needs_name_or_tags(&self, method: &str) -> bool {
-        self.applies_to(method) && matches!(self.who, Who::Name(_) | Who::Tag(_))
-    }
-
     pub(super) fn has_methods(&self) -> bool {
         !self.methods.is_empty()
     }
@@ -135,19 +122,32 @@ impl Rule {
 
     /// The names and patterns of this rule that match none of the methods.
     pub(super) fn unmatched_methods(&self, methods: &[&str]) -> impl Iterator<Item = &String> {
-        self.methods.iter().filter(move |pattern| !methods.iter().any(|name| matches_pattern(name, pattern)))
+        self.methods
+            .iter()
+            .filter(move |pattern| !methods.iter().any(|name| matches_pattern(name, pattern)))
     }
 
     fn applies_to(&self, method: &str) -> bool {
         self.methods.is_empty()
             || self.methods.iter().any(|pattern| matches_pattern(method, pattern))
     }
+}
 
-    /// The method names without `*`.
-    #[doc(hidden)]
-    pub fn exact_methods(&self) -> impl Iterator<Item = &String> {
-        self.methods.iter().filter(|method| !method.ends_with('*'))
-    }
+// These are free functions, because nebula exports the methods of `Rule`.
+
+/// Whether the rule matches this call.
+pub fn matches(rule: &Rule, caller: Option<&dyn Subject>, method: &str) -> bool {
+    rule.applies_to(method) && rule.who.matches(caller)
+}
+
+/// Whether the rule applies to the method, and depends on the announced name or tags of the caller.
+pub fn needs_name_or_tags(rule: &Rule, method: &str) -> bool {
+    rule.applies_to(method) && matches!(rule.who, Who::Name(_) | Who::Tag(_))
+}
+
+/// The rule's method names without `*`.
+pub fn exact_methods(rule: &Rule) -> impl Iterator<Item = &String> {
+    rule.methods.iter().filter(|method| !method.ends_with('*'))
 }
 
 impl Who {
@@ -309,7 +309,7 @@ mod tests {
         let web = principal("member/web-1@h1/web/eu");
         let seven = format!("allow #{}", NodeId::from_bytes([7; 32]));
         let eight = format!("allow #{}", NodeId::from_bytes([8; 32]));
-        for (text, matches) in [
+        for (text, is_match) in [
             ("allow *", true),
             ("allow &web", true),
             ("allow &we", false),
@@ -327,13 +327,13 @@ mod tests {
             ("deny &web: fi*", true),
             ("deny &web: *", true),
         ] {
-            assert_eq!(rule(text).matches(Some(&web), "find"), matches, "{text}");
+            assert_eq!(matches(&rule(text), Some(&web), "find"), is_match, "{text}");
         }
-        assert!(rule("allow *").matches(None, "find"), "`*` matches every caller");
-        assert!(!rule("allow @*").matches(None, "find"), "`@*` matches only named callers");
+        assert!(matches(&rule("allow *"), None, "find"), "`*` matches every caller");
+        assert!(!matches(&rule("allow @*"), None, "find"), "`@*` matches only named callers");
         let methods: Vec<_> = ["find", "put"].map(str::to_owned).into();
         assert_eq!(
-            rule("deny *: find, list_*, put").exact_methods().cloned().collect::<Vec<_>>(),
+            exact_methods(&rule("deny *: find, list_*, put")).cloned().collect::<Vec<_>>(),
             methods
         );
     }

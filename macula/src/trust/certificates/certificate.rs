@@ -59,7 +59,6 @@ impl Certificate {
 
     /// The certificates of the chain whose expiry is about to exclude the holder, each with that
     /// expiry. They are named as in an [incident](crate::IncidentKind::CertificateExpiring).
-    #[doc(hidden)]
     pub fn expiring_in_chain(&self, now: SystemTime) -> Vec<(String, SystemTime)> {
         let own = self.is_due_for_renewal(now).then(|| (self.id.name.clone(), self.expires));
 

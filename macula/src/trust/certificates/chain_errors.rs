@@ -40,7 +40,7 @@ pub(crate) fn invalid(error: webpki::Error) -> CertificateError {
             return unsupported_algorithm();
         }
         Error::CertExpired { not_after, .. } => {
-            let expired = crate::trust::Utc(system_time(not_after.as_secs()));
+            let expired = nebula_util::utc::Utc(system_time(not_after.as_secs()));
             format!("its intermediate CA expired at {expired}; renew both")
         }
         Error::CertNotValidYet { .. } => {

@@ -76,7 +76,9 @@ impl IdentityRule {
             samples.push((segment, "x"));
         }
         let mut templates = std::iter::once(&table.name).chain(&table.tags);
-        if let Some(text) = templates.find(|template| expand(template, &samples).contains(['{', '}', '*'])) {
+        if let Some(text) =
+            templates.find(|template| expand(template, &samples).contains(['{', '}', '*']))
+        {
             return Err(format!("`{}` may use only the placeholders of the pattern", Safe(text)));
         }
         table.identity(&samples).map_err(|error| error.to_string())?;

@@ -220,17 +220,7 @@ impl Verifier {
                 crls,
                 extra_path_check,
             )
-            .map_err(|error| match error {
-                // The holder allows `clientAuth`, so an intermediate CA must be at fault.
-                webpki::Error::RequiredEkuNotFoundContext(_)
-                    if Fields::parse(first).is_some_and(|fields| !fields.lacks_client_auth) =>
-                {
-                    let reason = "the extended key usage of its intermediate CA must include \
-                        `clientAuth`, or be absent";
-                    CertificateError::Invalid(reason.to_owned())
-                }
-                error => invalid(error),
-            })?;
+            .map_err(|error| invalid_path(error, first))?;
 
         // Walk the verified path for its earliest expiry and its first violation.
         let holder = Fields::parse(first).ok_or_else(malformed)?;
@@ -335,6 +325,19 @@ impl Verifier {
         certificate.check_expiry(now)?;
         self.check_conformance(certificate, now)
     }
+}
+
+/// Explains why no path leads from the holder's certificate to a trusted CA.
+fn invalid_path(error: webpki::Error, holder: &CertificateDer<'_>) -> CertificateError {
+    // If the holder allows `clientAuth`, an intermediate CA must be at fault.
+    if matches!(error, webpki::Error::RequiredEkuNotFoundContext(_))
+        && Fields::parse(holder).is_some_and(|fields| !fields.lacks_client_auth)
+    {
+        let reason =
+            "the extended key usage of its intermediate CA must include `clientAuth`, or be absent";
+        return CertificateError::Invalid(reason.to_owned());
+    }
+    invalid(error)
 }
 
 /// Returns the id in a certificate, without verifying the certificate.

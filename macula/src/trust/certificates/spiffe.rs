@@ -34,7 +34,7 @@ pub enum Role {
 
 impl Role {
     /// Returns the name of the role in a [`SpiffeId`], such as `member`.
-    pub const fn name(self) -> &'static str {
+    const fn name(self) -> &'static str {
         match self {
             Self::Member => "member",
             Self::Admin => "admin",
@@ -53,7 +53,8 @@ impl FromStr for Role {
     type Err = SpiffeIdError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let role = [Self::Member, Self::Admin, Self::Leaf].into_iter().find(|role| role.name() == text);
+        let role =
+            [Self::Member, Self::Admin, Self::Leaf].into_iter().find(|role| role.name() == text);
         role.ok_or_else(|| SpiffeIdError::new(text, "the role must be `member`, `admin` or `leaf`"))
     }
 }

@@ -40,7 +40,8 @@ pub(crate) fn intermediate_violation(fields: &Fields<'_>) -> Option<&'static str
 
 /// Checks a CA in `ca.crt` (sections 3.2, 4.1 and 4.3).
 pub(crate) fn authority_violation(fields: &Fields<'_>) -> Option<&'static str> {
-    let has_path = |uri: &&str| uri.strip_prefix("spiffe://").is_some_and(|rest| rest.contains('/'));
+    let has_path =
+        |uri: &&str| uri.strip_prefix("spiffe://").is_some_and(|rest| rest.contains('/'));
     if !fields.is_ca {
         Some("must have `basicConstraints=CA:TRUE`")
     } else if fields.key_usage.is_some_and(|usage| !usage.key_cert_sign) {

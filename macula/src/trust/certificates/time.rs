@@ -1,6 +1,5 @@
 //! The times of certificates: whole seconds since the Unix epoch.
 
-use std::fmt;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// The end of the year 9999, the last time that X.509 can express.
@@ -30,57 +29,4 @@ pub(crate) fn is_ca_expiry_near(issued: u64, expires: u64, now: u64) -> bool {
     is_due_for_renewal(issued, expires, now)
         && expires.saturating_sub(now) <= NOTICE_SECONDS
         && expires.saturating_sub(issued) >= MIN_MANUAL_VALIDITY_SECONDS
-}
-
-/// Displays a time in the format of RFC 3339, such as `2027-01-31T09:30:00Z`.
-#[derive(Clone, Copy, Debug)]
-pub struct Utc(pub SystemTime);
-
-impl fmt::Display for Utc {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let seconds = unix_seconds(self.0);
-        let leap_day = |year: u64| {
-            let is_leap =
-                year.is_multiple_of(4) && (!year.is_multiple_of(100) || year.is_multiple_of(400));
-            u64::from(is_leap)
-        };
-
-        let mut days = seconds / 86_400;
-        let mut year = 1970;
-        while days >= 365 + leap_day(year) {
-            days -= 365 + leap_day(year);
-            year += 1;
-        }
-
-        // December is not listed, because it takes the remaining days.
-        let mut month = 1;
-        for length in [31, 28 + leap_day(year), 31, 30, 31, 30, 31, 31, 30, 31, 30] {
-            if days < length {
-                break;
-            }
-            days -= length;
-            month += 1;
-        }
-
-        write!(f, "{year}-{month:02}-{:02}T", days + 1)?;
-        write!(f, "{:02}:{:02}:{:02}Z", seconds / 3600 % 24, seconds / 60 % 60, seconds % 60)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn times_are_displayed_in_utc() {
-        for (seconds, text) in [
-            (0, "1970-01-01T00:00:00Z"),
-            (951_782_400, "2000-02-29T00:00:00Z"),
-            (1_798_761_599, "2026-12-31T23:59:59Z"),
-            (4_107_542_400, "2100-03-01T00:00:00Z"),
-            (u64::MAX, "9999-12-31T23:59:59Z"),
-        ] {
-            assert_eq!(Utc(system_time(seconds)).to_string(), text);
-        }
-    }
 }

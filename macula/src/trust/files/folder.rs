@@ -13,6 +13,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::SystemTime;
 
+use nebula_util::utc::Utc;
 use rustls::pki_types::pem::{self, PemObject as _};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::SigningKey;
@@ -29,7 +30,7 @@ use crate::trust::certificates::signed::{
 };
 use crate::trust::certificates::time::system_time;
 use crate::trust::certificates::x509::{Fields, ec_key_defect};
-use crate::trust::{Certificate, CertificateError, TrustError, Utc, unix_seconds};
+use crate::trust::{Certificate, CertificateError, TrustError, unix_seconds};
 
 pub(crate) const CA_FILE: &str = "ca.crt";
 pub(crate) const CHAIN_FILE: &str = "tls.crt";

@@ -8,12 +8,13 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use nebula_util::discard::Discard as _;
+use nebula_util::utc::Utc;
 
 use super::folder::{invalid, read_text};
 use crate::identity::file::{PrivateFile, create_private_dir};
+use crate::trust::TrustError;
 use crate::trust::certificates::time::system_time;
 use crate::trust::revocation::{EncodedEntry, MAX_ENTRY_BYTES, MAX_REVOCATIONS};
-use crate::trust::{TrustError, Utc};
 
 const BEGIN: &str = "-----BEGIN MACULA REVOCATION-----";
 const END: &str = "-----END MACULA REVOCATION-----";
@@ -68,7 +69,9 @@ pub(crate) fn read(path: &Path) -> Result<Vec<Bytes>, TrustError> {
 /// Whether `stored` revokes everything that `entries` revoke.
 pub(crate) fn covers(stored: &[Bytes], entries: &[Bytes]) -> bool {
     let stored = latest_times(stored);
-    latest_times(entries).iter().all(|(name, time)| stored.get(name).is_some_and(|latest| latest >= time))
+    latest_times(entries)
+        .iter()
+        .all(|(name, time)| stored.get(name).is_some_and(|latest| latest >= time))
 }
 
 fn latest_times(entries: &[Bytes]) -> BTreeMap<&str, u64> {
@@ -86,8 +89,9 @@ pub(crate) fn merge_into(path: &Path, entries: &[Bytes]) -> Result<(), TrustErro
     let stored = read(path)?;
     let new_times = latest_times(entries);
     let is_superseded = |bytes: &Bytes| {
-        EncodedEntry::decode(bytes)
-            .is_none_or(|entry| new_times.get(entry.name).is_some_and(|time| *time >= entry.issued_until))
+        EncodedEntry::decode(bytes).is_none_or(|entry| {
+            new_times.get(entry.name).is_some_and(|time| *time >= entry.issued_until)
+        })
     };
     let retained = stored.iter().filter(|bytes| !is_superseded(bytes));
     let merged = Vec::from_iter(entries.iter().chain(retained).take(MAX_ENTRIES).cloned());

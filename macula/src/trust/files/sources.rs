@@ -158,7 +158,7 @@ impl TrustSources {
             (None, None) => {
                 let file = file()?;
                 if missing_cookie == MissingCookie::Create && !file.exists() {
-                    Cookie::resolve(None, realm, None, config_dir)?;
+                    Cookie::read_or_create(&file)?;
                 }
                 CookieSource::File(file)
             }
@@ -336,17 +336,19 @@ impl TrustSources {
         let merge = |path: &PathBuf| revocation_file::merge_into(path, entries).map(|()| true);
         let stored = self.revocations.as_ref().map_or(Ok(false), merge);
         let is_exported = || {
-            self.read_exported_revocations().is_ok_and(|exported| revocation_file::covers(&exported, entries))
+            self.read_exported_revocations()
+                .is_ok_and(|exported| revocation_file::covers(&exported, entries))
         };
         if matches!(stored, Ok(true)) || is_exported() { Ok(true) } else { stored }
     }
 
     /// The files that are watched for changes.
     pub(crate) fn files(&self) -> Vec<PathBuf> {
-        let cookies = [&self.cookie, &self.accepted_cookie].into_iter().filter_map(|source| match source {
-            CookieSource::File(path) => Some(path.clone()),
-            _ => None,
-        });
+        let cookies =
+            [&self.cookie, &self.accepted_cookie].into_iter().filter_map(|source| match source {
+                CookieSource::File(path) => Some(path.clone()),
+                _ => None,
+            });
         let names = [CA_FILE, CHAIN_FILE, KEY_FILE, REVOCATIONS_FILE];
         let certs = self.certs.iter().flat_map(|dir| names.map(|name| dir.join(name)));
         cookies.chain(certs).chain(self.certs.as_deref().map(load::path_in)).collect()
@@ -358,8 +360,9 @@ impl TrustSources {
         let mut hash = blake3::Hasher::new();
         for path in self.files() {
             let metadata = fs::metadata(&path).ok().filter(fs::Metadata::is_file);
-            let state =
-                metadata.as_ref().map(|metadata| (metadata.len(), metadata.modified().ok(), metadata.permissions()));
+            let state = metadata
+                .as_ref()
+                .map(|metadata| (metadata.len(), metadata.modified().ok(), metadata.permissions()));
             let length = metadata.map_or(0, |metadata| metadata.len().min(MAX_FILE_BYTES as u64));
             let mut content = Zeroizing::new(vec![0; length as usize]);
             let is_read = length > 0

@@ -132,9 +132,11 @@ fn verify(
 ) -> Result<CertFolder, TrustError> {
     let dir = Path::new("");
     let verifier = folder::verifier_for(dir, &signer.chain, bundle, rules);
-    verifier.and_then(|verifier| CertFolder::new(dir, verifier, signer, now)).map_err(|error| match error {
-        TrustError::Certificate { source, .. } => invalid(source),
-        other => other,
+    verifier.and_then(|verifier| CertFolder::new(dir, verifier, signer, now)).map_err(|error| {
+        match error {
+            TrustError::Certificate { source, .. } => invalid(source),
+            other => other,
+        }
     })
 }
 
@@ -159,6 +161,7 @@ impl FromStr for Token {
             .split_last_chunk()
             .filter(|(content, sum)| checksum(content) == **sum)
             .ok_or_else(damaged)?;
+
         let (Content { seeds, authorities, chain, key }, rest) =
             postcard::take_from_bytes(content).map_err(invalid)?;
         let tables: Vec<IdentityTable> = if rest.is_empty() {
@@ -169,6 +172,7 @@ impl FromStr for Token {
         let identities = tables.into_iter().map(IdentityRule::new).collect::<Result<_, _>>();
         let rules = CertificateRules { identities: identities.map_err(invalid)?, is_strict: false };
         seeds.iter().try_for_each(|seed| crate::join::check_seed(seed)).map_err(invalid)?;
+
         let to_der = |all: Vec<&[u8]>| {
             Vec::from_iter(all.into_iter().map(|der| CertificateDer::from(der.to_vec())))
         };
@@ -179,7 +183,8 @@ impl FromStr for Token {
         };
         let certs =
             verify(CaBundle::new(&to_der(authorities)).map_err(invalid)?, rules, signer, 0)?;
-        if !certs.certificate.is_leaf() || certs.certificate.id.name.ends_with(['-', '@']) {
+
+        if !certs.certificate.is_leaf() || certs.certificate.id.is_prefix() {
             return Err(invalid("its certificate must have the role `leaf` and one device's name"));
         }
         Ok(Self { text, seeds, certs: Arc::new(certs) })

@@ -147,7 +147,7 @@ impl<'de> ValueReader<'de> {
         if let Some(probe) = &mut self.probe {
             let visitor = type_name::<V>();
             let value = type_name::<V::Value>();
-            self.bytes = probe.enter(kind, (visitor, value), names, length)?;
+            self.bytes = probe.enter(kind, visitor, value, names, length)?;
         }
         Ok(())
     }

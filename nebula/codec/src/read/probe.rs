@@ -12,7 +12,9 @@ use nebula_util::fnv::FNV_OFFSET;
 
 use crate::error::ReadError;
 use crate::read::probe::samples::{TypeKind, encoded_varint, sample};
-use crate::read::probe::type_graph::{MAX_STEPS, MemberNames, TypeGraph, TypePosition};
+use crate::read::probe::type_graph::{
+    MAX_STEPS, MemberNames, RequestedType, TypeGraph, TypePosition,
+};
 
 /// The maximum nesting depth of types.
 const MAX_TYPE_DEPTH: usize = 64;
@@ -54,8 +56,15 @@ pub(crate) struct TypeProbe {
     /// The state of the random number generator that chooses options, lists and variants. It is set
     /// once the shape is known.
     rng_state: Option<u64>,
-    /// Whether scalars start with their second sample, which is neither zero nor empty.
-    uses_nonzero_samples: bool,
+    first_sample: FirstSample,
+}
+
+/// The sample with which scalars start.
+#[derive(Clone, Copy, Eq, PartialEq)]
+pub(crate) enum FirstSample {
+    Zero,
+    /// The second sample, which is neither zero nor empty.
+    Nonzero,
 }
 
 /// A value that is being read.
@@ -68,7 +77,7 @@ struct ProbeFrame {
 
 impl TypeProbe {
     /// Creates a probe for the type of this name.
-    pub(crate) fn new(name: &'static str, uses_nonzero_samples: bool) -> Self {
+    pub(crate) fn new(name: &'static str, first_sample: FirstSample) -> Self {
         Self {
             graph: TypeGraph::new(name),
             frames: Vec::new(),
@@ -80,7 +89,7 @@ impl TypeProbe {
             forces_empty: false,
             ran_out_of_variants: false,
             rng_state: None,
-            uses_nonzero_samples,
+            first_sample,
         }
     }
 
@@ -164,13 +173,7 @@ impl TypeProbe {
     }
 
     /// Adds the requested type as a child of the current type. Returns its index and its position.
-    fn add_child(
-        &mut self,
-        kind: TypeKind,
-        type_names: (&'static str, &'static str),
-        names: MemberNames,
-        (length, alternatives): (usize, usize),
-    ) -> Result<(usize, TypePosition), ReadError> {
+    fn add_child(&mut self, requested: &RequestedType) -> Result<(usize, TypePosition), ReadError> {
         self.steps += 1;
         if self.steps > MAX_STEPS {
             return Err(self.fail("type has too many fields"));
@@ -178,14 +181,14 @@ impl TypeProbe {
         if self.frames.len() > MAX_TYPE_DEPTH {
             return Err(self.fail("type is nested too deeply"));
         }
-        let index = self.graph.intern(kind, type_names, names, (length, alternatives));
+        let index = self.graph.intern(requested);
         let position = self.next_position();
         let children = &mut self.graph.alternative(position).children;
         if children.len() == position.child {
             children.push(index);
         }
         let is_same = children.get(position.child) == Some(&index);
-        if !is_same || self.graph.node(index).names != names {
+        if !is_same || self.graph.node(index).names != requested.names {
             return Err(self.fail("type depends on the preceding values"));
         }
         Ok((index, position))
@@ -198,12 +201,15 @@ impl TypeProbe {
         kind: TypeKind,
         visitor: &'static str,
     ) -> Result<&'static [u8], ReadError> {
-        let (_, position) = self.add_child(kind, (visitor, ""), &[], (0, 0))?;
+        let scalar =
+            RequestedType { kind, visitor, name: "", names: &[], length: 0, alternatives: 0 };
+        let (_, position) = self.add_child(&scalar)?;
         let check = RejectingCheck::Visitor(visitor);
         let rejections = |check| self.rejections.get(&check).copied().unwrap_or(0);
         let index = rejections(RejectingCheck::Position(position)) + rejections(check);
         let (_, sample_count) = sample(kind, index);
-        let offset = usize::from(self.uses_nonzero_samples && !self.is_in_map_key());
+        let offset =
+            usize::from(self.first_sample == FirstSample::Nonzero && !self.is_in_map_key());
         let offset = offset + self.random_sample_offset(index > 0, sample_count);
         let (bytes, _) = sample(kind, index + offset);
         self.last_sample = Some(LastSample { check, sample_count, kind, position });
@@ -235,12 +241,15 @@ impl TypeProbe {
     pub(crate) fn enter(
         &mut self,
         kind: TypeKind,
-        type_names: (&'static str, &'static str),
+        visitor: &'static str,
+        name: &'static str,
         names: MemberNames,
         length: usize,
     ) -> Result<&'static [u8], ReadError> {
         let alternatives = if kind == TypeKind::Enum { length } else { 1 };
-        let (parent, _) = self.add_child(kind, type_names, names, (length, alternatives))?;
+        let requested = RequestedType { kind, visitor, name, names, length, alternatives };
+        let (parent, _) = self.add_child(&requested)?;
+
         let alternative = match kind {
             TypeKind::Enum => self
                 .random_variant(parent)

@@ -175,8 +175,9 @@ impl Explorer<'_, '_> {
         let has_content = !variants.iter().all(|name| self.is_unit(position, name));
         let mut expected = ExpectedType::plain(Kind::Enum(None));
         if has_content {
-            expected.name =
-                Some(position.name.clone()).filter(|name| !name.is_empty()).unwrap_or("Value".into());
+            expected.name = Some(position.name.clone())
+                .filter(|name| !name.is_empty())
+                .unwrap_or("Value".into());
             expected.identity = format!("enum {variants:?}");
         }
         self.explore_memoized(position, &expected, &mut |explorer, position| {

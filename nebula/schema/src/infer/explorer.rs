@@ -307,11 +307,13 @@ impl<'e, 'r> Explorer<'e, 'r> {
             distinct.iter().map(|expected| self.explore_expected(position, expected)).collect();
         // When several types deserialize from a list, errors do not reveal which type an item
         // belongs to.
-        let reads_list =
-            |expected: &&ExpectedType| matches!(expected.kind, Kind::Tuple(_) | Kind::List | Kind::Object(_));
+        let reads_list = |expected: &&ExpectedType| {
+            matches!(expected.kind, Kind::Tuple(_) | Kind::List | Kind::Object(_))
+        };
         if types.iter().filter(reads_list).count() > 1 {
             let tuples = inferred.iter_mut().zip(&distinct);
-            for (tuple, _) in tuples.filter(|(_, expected)| matches!(expected.kind, Kind::Tuple(_))) {
+            for (tuple, _) in tuples.filter(|(_, expected)| matches!(expected.kind, Kind::Tuple(_)))
+            {
                 tuple.schema =
                     mark_incomplete(json!({ "type": "array" }), "a tuple in an `untagged` enum");
             }

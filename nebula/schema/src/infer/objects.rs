@@ -5,6 +5,8 @@
 //! reported missing together, the search branches, and each branch yields one shape of the object.
 //! The optional fields are then added to each shape.
 
+mod optional;
+
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
@@ -16,16 +18,24 @@ use crate::infer::explorer::{Explorer, Inferred};
 use crate::probe::expected_type::{Kind, pascal_case};
 use crate::probe::notes::{Observations, TraceEvent, expected_kinds};
 use crate::probe::position::{PathSegment, Position};
-use crate::probe::sample::{Sample, TEXT, UNKNOWN_NAME};
+use crate::probe::sample::{Sample, UNKNOWN_NAME};
 
-/// The maximum number of shapes per object, and of fields looked up by index.
+/// The maximum number of shapes per object.
 const MAX_SHAPES: usize = 1024;
-const MAX_FIELD_INDEX: i64 = 1024;
 /// The number of values tried for a field to distinguish the variants of an `untagged` enum.
 const MAX_VALUES_PER_FIELD: usize = 16;
 
 /// The names and aliases of the fields, if the type lists them.
 type FieldNames = Option<&'static [&'static str]>;
+
+/// Where an object is expected, and what the type has revealed about it.
+#[derive(Clone, Copy)]
+struct ObjectSite<'p> {
+    position: &'p Position,
+    declared_fields: FieldNames,
+    /// Several structs are expected here, as in an `untagged` enum.
+    is_union: bool,
+}
 
 /// One shape of an object.
 #[derive(Clone, Default)]
@@ -75,13 +85,6 @@ impl ObjectShape {
     }
 }
 
-fn duplicate_field_name(observations: &Observations) -> Option<&'static str> {
-    observations.events.iter().find_map(|event| match event {
-        TraceEvent::Duplicate(name) => Some(*name),
-        _ => None,
-    })
-}
-
 pub(crate) fn missing_field_names(observations: &Observations) -> Vec<&'static str> {
     let name =
         |event: &TraceEvent| if let TraceEvent::Missing(name) = event { Some(*name) } else { None };
@@ -98,7 +101,9 @@ impl Explorer<'_, '_> {
     ) -> Inferred {
         self.has_unlisted_fields |= declared_fields.is_none();
         let is_union = variants > 1;
-        let (shapes, is_complete) = self.find_shapes(position, declared_fields, is_union);
+        let site = ObjectSite { position, declared_fields, is_union };
+        let (shapes, is_complete) = self.find_shapes(site);
+
         let tags: BTreeSet<_> = shapes.iter().map(|shape| &shape.tags).collect();
         let is_exclusive = !is_union && tags.len() == shapes.len();
         // Errors do not identify their variant, so if shapes overlap, a field that one shape requires
@@ -113,13 +118,14 @@ impl Explorer<'_, '_> {
                 let last = shape.fields.last().map_or("", |(name, _)| name);
                 shape.name = pascal_case(&format!("{} {last}", shape.name));
             }
-            self.add_optional(position, &mut shape, declared_fields, is_union, &reserved);
-            let mut inferred = self.build_schema(position, &shape, declared_fields, is_union);
+            self.add_optional(site, &mut shape, &reserved);
+            let mut inferred = self.build_schema(site, &shape);
             if has_multiple_shapes {
                 inferred.schema = self.define(&shape.name, inferred.schema);
             }
             members.push(inferred);
         }
+
         if is_complete && count >= variants {
             return Inferred::union(if is_exclusive { "oneOf" } else { "anyOf" }, members);
         }
@@ -130,12 +136,8 @@ impl Explorer<'_, '_> {
     }
 
     /// Finds the shapes with their required fields, and whether that list of shapes is complete.
-    fn find_shapes(
-        &mut self,
-        position: &Position,
-        declared_fields: FieldNames,
-        is_union: bool,
-    ) -> (Vec<ObjectShape>, bool) {
+    fn find_shapes(&mut self, site: ObjectSite<'_>) -> (Vec<ObjectShape>, bool) {
+        let ObjectSite { position, declared_fields, is_union } = site;
         let first = ObjectShape { name: position.name.clone(), ..ObjectShape::default() };
         let mut stack = vec![(first, Vec::new())];
         let mut shapes = Vec::<ObjectShape>::new();
@@ -144,28 +146,24 @@ impl Explorer<'_, '_> {
             if shapes.len() >= MAX_SHAPES || self.is_exhausted() {
                 return (shapes, false);
             }
+
             let sample = Sample::map(shape.required_entries.clone());
             let observations = self.try_sample(position, sample.clone());
             let missing_fields = missing_field_names(&observations);
-            let state = |shape: &ObjectShape| {
-                (
-                    shape.tags.clone(),
-                    shape.names(),
-                    missing_fields.clone(),
-                    observations.is_accepted,
-                )
-            };
-            if declared_fields.is_none() && !seen.insert(state(&shape)) {
+            let outcome = (missing_fields.clone(), observations.is_accepted);
+            if declared_fields.is_none()
+                && !seen.insert((shape.tags.clone(), shape.names(), outcome))
+            {
                 continue;
             }
+
             // A field that was already missing before the last field was added belongs to another
             // variant.
             let mut newly_missing = missing_fields.clone();
             for before in &previously_missing {
-                newly_missing
-                    .iter()
-                    .position(|name| name == before)
-                    .map(|index| newly_missing.remove(index));
+                if let Some(index) = newly_missing.iter().position(|name| name == before) {
+                    newly_missing.remove(index);
+                }
             }
             let mut next = Vec::new();
             if is_union || !observations.is_accepted {
@@ -174,15 +172,10 @@ impl Explorer<'_, '_> {
                     .into_iter()
                     .filter(|name| !shape.has_field(name) && tried.insert(*name))
                 {
-                    next.extend(self.add_required(
-                        position,
-                        &shape,
-                        name,
-                        declared_fields,
-                        is_union,
-                    ));
+                    next.extend(self.add_required(site, &shape, name));
                 }
             }
+
             let mut is_shape = observations.is_accepted;
             if observations.is_accepted {
                 shape.minimal_sample = Some(sample);
@@ -204,6 +197,7 @@ impl Explorer<'_, '_> {
                         Some("a flattened enum without a tag, and the fields after it".into());
                 }
             }
+
             let (incomplete, next): (Vec<_>, Vec<_>) =
                 next.into_iter().partition(|shape| shape.incomplete_reason.is_some());
             for shape in is_shape.then_some(shape).into_iter().chain(incomplete) {
@@ -223,12 +217,11 @@ impl Explorer<'_, '_> {
     /// object.
     fn add_required(
         &mut self,
-        position: &Position,
+        site: ObjectSite<'_>,
         shape: &ObjectShape,
         name: &str,
-        declared_fields: FieldNames,
-        is_union: bool,
     ) -> Vec<ObjectShape> {
+        let ObjectSite { position, declared_fields, is_union } = site;
         let (field, probed) =
             self.probe(shape.field_position(position, Sample::text(name), name, declared_fields));
         let is_field = match declared_fields {
@@ -238,7 +231,8 @@ impl Explorer<'_, '_> {
         if !is_field {
             return Vec::new();
         }
-        if declared_fields.is_none() && self.is_tag(position, (&field, &probed), shape, name) {
+
+        if declared_fields.is_none() && self.is_tag(position, &field, &probed, shape, name) {
             let variants = self.discover_variants(&field);
             let with_tag = |variant: &&'static str| {
                 let value = Sample::text(variant);
@@ -267,6 +261,7 @@ impl Explorer<'_, '_> {
             }
             return variants.iter().map(with_tag).collect();
         }
+
         let inferred = Rc::new(self.explore(field, &probed));
         if inferred.minimal_sample.is_none() {
             let incomplete_reason =
@@ -317,7 +312,8 @@ impl Explorer<'_, '_> {
     fn is_tag(
         &mut self,
         position: &Position,
-        (field, probed): (&Position, &Observations),
+        field: &Position,
+        probed: &Observations,
         shape: &ObjectShape,
         name: &str,
     ) -> bool {
@@ -350,94 +346,6 @@ impl Explorer<'_, '_> {
         continuations.len() > 1
     }
 
-    /// Adds the optional fields, except the names in `reserved`, which belong to other shapes.
-    fn add_optional(
-        &mut self,
-        position: &Position,
-        shape: &mut ObjectShape,
-        declared_fields: FieldNames,
-        is_union: bool,
-        reserved: &BTreeSet<String>,
-    ) {
-        let mut names: BTreeSet<String> =
-            declared_fields.into_iter().flatten().map(|name| (*name).to_owned()).collect();
-        if declared_fields.is_none() {
-            if !is_union {
-                names.extend(self.names_by_index(position, shape));
-            }
-            // Flattened structs ignore indices, so their fields are discovered from serialized
-            // output.
-            let required = shape.names();
-            let serialized_keys =
-                self.memo.serialized_keys.iter().filter(|keys| keys.is_superset(&required));
-            names.extend(serialized_keys.flatten().cloned());
-            names.extend(self.memo.missing_fields.iter().map(|name| (*name).to_owned()));
-        }
-        for name in names.difference(reserved) {
-            if shape.has_field(name) {
-                continue;
-            }
-            let key = Sample::text(name);
-            let (field, probed) =
-                self.probe(shape.field_position(position, key.clone(), name, declared_fields));
-            if declared_fields.is_none() && !self.is_consumed(position, shape, &probed) {
-                continue;
-            }
-            if declared_fields.is_none() && expected_kinds(&probed).contains(&Kind::Identifier) {
-                shape.incomplete_reason =
-                    Some(format!("the optional flattened enum with the tag `{name}`"));
-                continue;
-            }
-            let inferred = self.explore(field, &probed);
-            let is_field = match (declared_fields, inferred.minimal_sample.clone()) {
-                // Serde's errors use a field's name, not an alias.
-                (Some(_), Some(value)) => {
-                    let duplicated = Sample::map([(key.clone(), value), (key, Sample::Null)]);
-                    duplicate_field_name(&self.try_sample(position, duplicated))
-                        .is_none_or(|known| known == name)
-                }
-                (Some(_), None) => true,
-                // A flattened map accepts every name, including duplicates. A unit variant accepts
-                // `null` as its content.
-                (None, minimal_sample) => {
-                    let is_content =
-                        !shape.tags.is_empty() && inferred.schema == json!({ "type": "null" });
-                    !is_content
-                        && (minimal_sample.is_some()
-                            || self.flattened_map(position, shape).is_none())
-                }
-            };
-            if is_field {
-                shape.fields.push((name.clone(), Rc::new(inferred)));
-            } else if declared_fields.is_some() {
-                shape.aliases.push(name.clone());
-            }
-        }
-    }
-
-    /// Discovers field names by index. Serde accepts a field's index in place of its name, and
-    /// reveals the name in the duplicate field error.
-    fn names_by_index(&mut self, position: &Position, shape: &mut ObjectShape) -> Vec<String> {
-        let mut names = Vec::new();
-        for index in 0..MAX_FIELD_INDEX {
-            let field = shape.field_position(position, Sample::Integer(index), "", None);
-            let probed = self.try_sample(&field, Sample::Probe);
-            if !self.is_consumed(position, shape, &probed) {
-                break;
-            }
-            let values = [Sample::Null, Sample::Integer(1), Sample::text(TEXT), Sample::Bool(true)];
-            let values = values.into_iter().chain([Sample::list([]), Sample::map([])]);
-            let mut named =
-                values.map(|value| duplicate_field_name(&self.try_sample(&field, value)));
-            names.extend(
-                duplicate_field_name(&probed)
-                    .or_else(|| named.find_map(|name| name))
-                    .map(str::to_owned),
-            );
-        }
-        names
-    }
-
     /// The position of a flattened map's values, and the response to the probe there.
     fn flattened_map(
         &mut self,
@@ -454,13 +362,8 @@ impl Explorer<'_, '_> {
             .then_some((map_value, probed))
     }
 
-    fn build_schema(
-        &mut self,
-        position: &Position,
-        shape: &ObjectShape,
-        declared_fields: FieldNames,
-        is_union: bool,
-    ) -> Inferred {
+    fn build_schema(&mut self, site: ObjectSite<'_>, shape: &ObjectShape) -> Inferred {
+        let ObjectSite { position, declared_fields, is_union } = site;
         let properties =
             shape.fields.iter().map(|(name, inferred)| (&**name, inferred.schema.clone()));
         let mut keywords = vec![("type", "object".into()), ("properties", object(properties))];
@@ -483,6 +386,7 @@ impl Explorer<'_, '_> {
                 keywords.push(("additionalProperties", self.explore(map_value, &probed).schema));
             }
         }
+
         let mut schema = object(keywords);
         let are_all_required =
             declared_fields.is_some_and(|_| shape.fields.len() == shape.required);
@@ -491,6 +395,7 @@ impl Explorer<'_, '_> {
         {
             schema = mark_incomplete(schema, incomplete_reason);
         }
+
         let parts: Vec<_> = shape.fields.iter().map(|(_, inferred)| &**inferred).collect();
         let full = combinations(&parts).map(|row| {
             let entries = shape.fields.iter().zip(row);

@@ -54,9 +54,9 @@ impl Explorer<'_, '_> {
         let is_validated =
             minimal_sample != 1 || !matches!(extra_samples.first(), Some(Sample::Integer(127)));
         let mut inferred = Inferred::new(schema, Some(Sample::Integer(minimal_sample)));
-        inferred
-            .samples
-            .extend(extra_samples.into_iter().filter(|sample| !matches!(sample, Sample::Integer(127))));
+        inferred.samples.extend(
+            extra_samples.into_iter().filter(|sample| !matches!(sample, Sample::Integer(127))),
+        );
         if is_validated && let Some(keywords) = inferred.schema.as_object_mut() {
             keywords.insert("examples".to_owned(), json!([minimal_sample]));
             inferred.schema = mark_incomplete(inferred.schema, "which numbers the type accepts");

@@ -201,7 +201,8 @@ impl Explorer<'_, '_> {
         } else if parsed.is_empty() {
             mark_incomplete(with_examples(&unrecognized), "which strings the type accepts")
         } else if samples.clone().chain(unrecognized.iter().copied()).all(is_formatted) {
-            let schemas = formats.map(|format| json!({ "type": "string", "format": format.format }));
+            let schemas =
+                formats.map(|format| json!({ "type": "string", "format": format.format }));
             any_of("anyOf", schemas)
         } else {
             with_examples(&Vec::from_iter(samples.clone()))
@@ -231,8 +232,10 @@ pub(crate) fn has_format(format: &str, text: &str) -> bool {
     match format {
         "date" => matches_template(text, "9999-99-99"),
         "date-time" => text.split_at_checked(19).is_some_and(|(start, rest)| {
-            let fraction = rest.strip_prefix('.').filter(|digits| digits.starts_with(char::is_numeric));
-            let offset = fraction.map_or(rest, |digits| digits.trim_start_matches(char::is_numeric));
+            let fraction =
+                rest.strip_prefix('.').filter(|digits| digits.starts_with(char::is_numeric));
+            let offset =
+                fraction.map_or(rest, |digits| digits.trim_start_matches(char::is_numeric));
             matches_template(start, "9999-99-99T99:99:99")
                 && ["Z", "+99:99", "-99:99"]
                     .iter()

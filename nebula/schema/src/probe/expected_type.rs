@@ -49,6 +49,13 @@ pub(crate) struct ExpectedType {
     pub(crate) is_unique: bool,
 }
 
+/// The Rust type names of a visitor and of its value.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct TypeNames {
+    pub(crate) visitor: &'static str,
+    pub(crate) value: &'static str,
+}
+
 impl ExpectedType {
     pub(crate) fn plain(kind: Kind) -> Self {
         Self { kind, name: String::new(), identity: String::new(), is_unique: false }
@@ -56,7 +63,8 @@ impl ExpectedType {
 
     /// Describes a type that called the deserializer, from the Rust type names of its visitor and
     /// value, and its serde name.
-    pub(crate) fn from_request(kind: Kind, (visitor, value): (&str, &str), name: &str) -> Self {
+    pub(crate) fn from_request(kind: Kind, types: TypeNames, name: &str) -> Self {
+        let TypeNames { visitor, value } = types;
         let path = value.split('<').next().unwrap_or(value);
         let is_renamed = path.rsplit("::").next() != Some(name);
         let identity = format!("{visitor} {name} {kind:?}");

@@ -8,7 +8,7 @@ use std::any::type_name;
 use serde::de::{self, Deserializer, Error as _, Expected, Unexpected, Visitor};
 
 use crate::probe::buffer::is_buffer_visitor;
-use crate::probe::expected_type::{ADJACENTLY_TAGGED, ExpectedType, Kind};
+use crate::probe::expected_type::{ADJACENTLY_TAGGED, ExpectedType, Kind, TypeNames};
 use crate::probe::notes;
 use crate::probe::notes::{Refusal, TraceEvent, record_event};
 use crate::probe::parts::{Entries, Items, Variant};
@@ -101,7 +101,7 @@ impl<'s> SampleReader<'s> {
     fn items(
         self,
         kind: Kind,
-        type_names: (&str, &str),
+        type_names: TypeNames,
         expected: &dyn Expected,
     ) -> ReadResult<Items<'s>> {
         match self.sample {
@@ -116,7 +116,7 @@ impl<'s> SampleReader<'s> {
     fn entries(
         self,
         kind: Kind,
-        type_names: (&str, &str),
+        type_names: TypeNames,
         name: &str,
         expected: &dyn Expected,
     ) -> ReadResult<Entries<'s>> {
@@ -169,8 +169,8 @@ pub(crate) fn leave(sample: &Sample, is_accepted: bool) {
     }
 }
 
-fn type_names<'s, V: Visitor<'s>>() -> (&'static str, &'static str) {
-    (type_name::<V>(), type_name::<V::Value>())
+fn type_names<'s, V: Visitor<'s>>() -> TypeNames {
+    TypeNames { visitor: type_name::<V>(), value: type_name::<V::Value>() }
 }
 
 macro_rules! integers {
@@ -239,7 +239,7 @@ impl<'s> Deserializer<'s> for SampleReader<'s> {
     }
 
     fn deserialize_bytes<V: Visitor<'s>>(self, visitor: V) -> ReadResult<V::Value> {
-        let items = self.items(Kind::Bytes, ("", ""), &visitor)?;
+        let items = self.items(Kind::Bytes, TypeNames::default(), &visitor)?;
         visitor.visit_seq(items)
     }
 

@@ -5,4 +5,5 @@ pub use macula_selector::closest;
 pub use nebula_util::cancel::SpawnOnDrop;
 pub use nebula_util::discard::Discard;
 pub use nebula_util::sync::Mutex;
+pub use nebula_util::utc::Utc;
 pub use nebula_util::{backoff, duration, event_store, fnv, text};

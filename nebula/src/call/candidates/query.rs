@@ -55,7 +55,7 @@ impl TargetFilter {
         match self {
             Self::AnyNode | Self::PickPending(None) => None,
             Self::Selector(selector) | Self::PickPending(Some(selector)) => {
-                selector.rejecting_clause(&record.name, &record.tags)
+                macula_selector::rejecting_clause(selector, &record.name, &record.tags)
             }
             Self::Node(id) => (*id != record.node).then(|| "is not the target node".to_owned()),
             Self::Among(set) if set.contains(&record.name) => None,

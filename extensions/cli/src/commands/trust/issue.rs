@@ -4,7 +4,8 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use nebula::extend::directory::{MAX_NODE_NAME_BYTES, MAX_TAG_BYTES, MAX_TAGS};
-use nebula::trust::{Certificate, Role, SpiffeId, Token, Utc};
+use nebula::extend::util::Utc;
+use nebula::trust::{Certificate, Role, SpiffeId, Token};
 use serde_json::json;
 
 use super::authority::{Authority, default_dir, never_expires};

@@ -1,6 +1,7 @@
 //! What the remaining members have made of a revocation, according to their reports.
 
-use nebula::trust::{TrustStatus, Utc};
+use nebula::extend::util::Utc;
+use nebula::trust::TrustStatus;
 use serde_json::json;
 
 use super::holders::{Holders, Scope};

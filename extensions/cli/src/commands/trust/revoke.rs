@@ -11,8 +11,9 @@ use std::time::{Duration, SystemTime};
 
 use nebula::Node;
 use nebula::extend::NodeExt as _;
+use nebula::extend::util::Utc;
 use nebula::nodes::NodeInfo;
-use nebula::trust::{Certificate, Role, Utc};
+use nebula::trust::{Certificate, Role};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 

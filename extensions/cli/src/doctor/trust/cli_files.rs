@@ -3,7 +3,7 @@
 //! The CLI enforces its CAs and its stored revocations, but never sends them to members. So it may
 //! reject a node that the cluster has admitted, and it may be the only witness of a revocation.
 
-use nebula::trust::Utc;
+use nebula::extend::util::Utc;
 
 use super::Members;
 use crate::doctor::finding::{Finding, notice, problem};

@@ -16,6 +16,18 @@ pub(crate) const MAX_STEPS: usize = 100_000;
 /// The names of fields or variants.
 pub(crate) type MemberNames = &'static [&'static str];
 
+/// What a `Deserialize` impl has asked for.
+pub(super) struct RequestedType {
+    pub(super) kind: TypeKind,
+    /// The type names of the visitor and of its value.
+    pub(super) visitor: &'static str,
+    pub(super) name: &'static str,
+    pub(super) names: MemberNames,
+    pub(super) length: usize,
+    /// Zero for a scalar.
+    pub(super) alternatives: usize,
+}
+
 /// One alternative of a type. An enum has one per variant, a type without nested types has none,
 /// and every other type has exactly one.
 #[derive(Default)]
@@ -84,20 +96,16 @@ impl TypeGraph {
     }
 
     /// Returns the index of a type, and adds the type if it is new.
-    pub(crate) fn intern(
-        &mut self,
-        kind: TypeKind,
-        (visitor, name): (&'static str, &'static str),
-        names: MemberNames,
-        (length, alternatives): (usize, usize),
-    ) -> usize {
+    pub(super) fn intern(&mut self, requested: &RequestedType) -> usize {
         // The type of the visitor distinguishes `Page<A>` from `Page<B>`, which have the same name
         // and fields.
-        let key = (kind, if alternatives == 0 { "" } else { visitor }, length);
+        let alternatives = requested.alternatives;
+        let visitor = if alternatives == 0 { "" } else { requested.visitor };
         let next = self.types.len();
+        let key = (requested.kind, visitor, requested.length);
         let type_index = *self.indices.entry(key).or_insert(next);
         if type_index == next {
-            self.push(kind, name, names, alternatives);
+            self.push(requested.kind, requested.name, requested.names, alternatives);
         }
         type_index
     }
@@ -111,8 +119,11 @@ impl TypeGraph {
     }
 
     pub(crate) fn names(&self) -> impl Iterator<Item = MemberNames> {
-        let variant_fields =
-            self.types.iter().flat_map(|node| &node.alternatives).map(|alternative| alternative.names);
+        let variant_fields = self
+            .types
+            .iter()
+            .flat_map(|node| &node.alternatives)
+            .map(|alternative| alternative.names);
         self.types.iter().map(|node| node.names).chain(variant_fields)
     }
 
