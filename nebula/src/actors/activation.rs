@@ -117,7 +117,7 @@ impl<T: Send + 'static> Activation<T> {
             None => request.latest_deadline.unwrap_or(now).max(now + MIN_DEFAULT_TIMEOUT),
         };
 
-        let load = load(&actors, (id, &key), deadline, request).boxed();
+        let load = load(&actors, id, &key, deadline, request).boxed();
         self.rejection = match timeout_at(deadline, load).await {
             Ok(Ok(actor)) => {
                 self.turn.actor = Some(Box::new(actor));
@@ -152,15 +152,19 @@ impl<T: Send + 'static> Activation<T> {
 /// Claims the key, waits for a loader's slot, and runs the application's loader.
 async fn load<T: Send + 'static>(
     actors: &Arc<Actors<T>>,
-    (id, key_text): (u32, &Arc<str>),
+    id: u32,
+    key_text: &Arc<str>,
     deadline: Instant,
-    ActivationRequest { headers, has_backpressure, .. }: ActivationRequest,
+    request: ActivationRequest,
 ) -> Result<ActiveActor<T>, Refusal> {
+    let ActivationRequest { headers, has_backpressure, .. } = request;
     let lock = KeyClaim { actors, id, key: key_text }.acquire().await?;
 
-    // A cast with backpressure must not be rejected for overload, so it retries.
+    // Stalled loaders must not take the slots of active actors, so methods share this gate only if
+    // the service sets `max_concurrent`. A cast with backpressure must not be rejected for
+    // overload, so it retries.
     let _slot = loop {
-        match acquire_slot(&actors.loader_gate, &headers, deadline).await {
+        match acquire_slot(&actors.gates.shared, &headers, deadline).await {
             Err(Refusal::Overloaded { retry_after }) if has_backpressure => {
                 sleep(retry_after.max(MIN_RETRY_DELAY)).await;
             }
@@ -174,7 +178,7 @@ async fn load<T: Send + 'static>(
     let loader_key = key.0.clone();
     let loader = async { (actors.loader)(loader_key).await };
 
-    match supervise(scope, (deadline, lock.clone()), loader).await {
+    match supervise(scope, deadline, lock.clone(), loader).await {
         Ok(Ok(value)) => Ok(ActiveActor { value, is_single_use: key.0.is_discarded(), key, lock }),
         Ok(Err(refusal)) => {
             actors.report_failure(key_text, IncidentCause::LoaderFailed, &refusal);

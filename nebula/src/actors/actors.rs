@@ -26,8 +26,8 @@ use super::logic::held_shards::CallChain;
 use super::logic::mailbox::{RunTime, Waiter};
 use super::logic::peers::Member;
 use super::logic::table::{Arrival, Availability, Settings, Table};
+use super::plugin::HostContext;
 use super::turn::{ActiveActor, Turn};
-use super::upkeep::HostContext;
 use super::waiting_cast::WaitingCast;
 use super::{Key, LeaveReason};
 use crate::actors::client::check_key;
@@ -159,9 +159,7 @@ pub(crate) struct Actors<T: Send + 'static> {
     /// The limits of the service's attributes. A call passes them after it has waited for its
     /// actor.
     pub(super) gates: ServiceGates,
-    /// Limits the concurrent loaders. Stalled loaders must not take the slots of active actors, so
-    /// it is the service's gate only if the application has limited both with `max_concurrent`.
-    pub(super) loader_gate: Arc<Gate>,
+
     /// Set while the service runs on a node.
     pub(super) host_context: Mutex<Option<Arc<HostContext>>>,
     /// Wakes the service's task when deactivations are pending.
@@ -187,17 +185,13 @@ impl<T: Send + 'static> Actors<T> {
         loader: LoaderFn<T>,
         on_leave: OnLeaveFn<T>,
     ) -> Self {
-        let gates = ServiceGates::new(info);
-        // Methods use this gate only if the service sets a limit.
-        let loader_gate = Arc::clone(&gates.shared);
         Self {
             // A placeholder id and incarnation, until `Table::start` sets those of the node.
             table: Mutex::new(Table::new((NodeId::from_bytes([0; 32]), 0))),
             loader,
             on_leave,
             info,
-            gates,
-            loader_gate,
+            gates: ServiceGates::new(info),
             host_context: Mutex::new(None),
             has_deactivations: Notify::new(),
             table_changed: Notify::new(),
@@ -326,42 +320,14 @@ impl<T: Send + 'static> Actors<T> {
             _ => return Err(not_hosted_here()),
         };
 
+        // A closed channel means that the table has dropped the waiter, because the key is leaving this
+        // node.
+        let grant = grant.map(|granted| granted.unwrap_or_else(|_| Err(not_hosted_here())));
         let gate = Arc::clone(gate);
-
-        // A waiting cast is not rejected at its deadline, because its timeout starts with its
-        // method. Here and below, a closed channel means that the table has dropped the waiter,
-        // because the key is leaving this node.
-        if let Some(cast) = cast {
-            let admit = async move {
-                let (mut turn, _) =
-                    cast.wait_for(grant).await?.map_err(|_| not_hosted_here())??;
-                let slot = cast.wait_for_slot(&gate, &call.headers).await?;
-                cast.begin_method();
-                turn.method_start = Some((call.method, Instant::now()));
-                if turn.is_ready() { Ok((turn, slot)) } else { Err(not_hosted_here()) }
-            };
-            return Ok(CallAdmission::Queued(admit.boxed()));
-        }
-
-        // The margin is 5 % of the timeout, up to `REJECTION_MARGIN`.
-        let reject_at = call.deadline - (call.timeout / 20).min(REJECTION_MARGIN);
-        let admit = async move {
-            let (mut turn, run_time) = grant.await.map_err(|_| not_hosted_here())??;
-            let slot = acquire_slot(&gate, &call.headers, call.deadline).await?;
-
-            let now = Instant::now();
-            let remaining = call.deadline.saturating_duration_since(now);
-            if !run_time.is_worth_starting(remaining, call.timeout) {
-                return Err(Refusal::Overloaded { retry_after: run_time.mean });
-            }
-
-            turn.method_start = Some((call.method, now));
-            if turn.is_ready() { Ok((turn, slot)) } else { Err(not_hosted_here()) }
-        };
-
-        let admit =
-            async move { timeout_at(reject_at, admit).await.unwrap_or(Err(Refusal::Expired)) };
-        Ok(CallAdmission::Queued(admit.boxed()))
+        Ok(CallAdmission::Queued(match cast {
+            Some(cast) => admit_cast(grant, gate, call, cast).boxed(),
+            None => admit_call(grant, gate, call).boxed(),
+        }))
     }
 
     /// Waits for exclusive access to the key's current actor, if it has one.
@@ -377,6 +343,46 @@ impl<T: Send + 'static> Actors<T> {
             }
         }
     }
+}
+
+/// Waits for the turn and a slot. A cast is not rejected at its deadline, because its timeout starts
+/// with its method.
+async fn admit_cast<T: Send + 'static>(
+    grant: impl Future<Output = Grant<T>>,
+    gate: Arc<Gate>,
+    call: WaitingCall,
+    cast: WaitingCast,
+) -> Result<(Turn<T>, Permit), Refusal> {
+    let (mut turn, _) = cast.wait_for(grant).await??;
+    let slot = cast.wait_for_slot(&gate, &call.headers).await?;
+    cast.begin_method();
+    turn.method_start = Some((call.method, Instant::now()));
+    if turn.is_ready() { Ok((turn, slot)) } else { Err(not_hosted_here()) }
+}
+
+/// Waits for the turn and a slot, until shortly before the call's deadline.
+async fn admit_call<T: Send + 'static>(
+    grant: impl Future<Output = Grant<T>>,
+    gate: Arc<Gate>,
+    call: WaitingCall,
+) -> Result<(Turn<T>, Permit), Refusal> {
+    let admit = async {
+        let (mut turn, run_time) = grant.await?;
+        let slot = acquire_slot(&gate, &call.headers, call.deadline).await?;
+
+        let now = Instant::now();
+        let remaining = call.deadline.saturating_duration_since(now);
+        if !run_time.is_worth_starting(remaining, call.timeout) {
+            return Err(Refusal::Overloaded { retry_after: run_time.mean });
+        }
+
+        turn.method_start = Some((call.method, now));
+        if turn.is_ready() { Ok((turn, slot)) } else { Err(not_hosted_here()) }
+    };
+
+    // The margin is 5 % of the timeout, up to `REJECTION_MARGIN`.
+    let reject_at = call.deadline - (call.timeout / 20).min(REJECTION_MARGIN);
+    timeout_at(reject_at, admit).await.unwrap_or(Err(Refusal::Expired))
 }
 
 /// Waits for a slot of the service, in the priority of the call with these headers.

@@ -29,7 +29,7 @@ use super::exchange::Message;
 use super::logic::claims::{Answer, CLAIM_RESTART_TIMEOUT, Claim, Question, Verdict};
 use super::logic::handoff::CALLED_RANKS;
 use super::logic::peers::PeerLiveness;
-use super::upkeep::HostContext;
+use super::plugin::HostContext;
 use crate::call::routing::route::KEY_CANDIDATES;
 use crate::contract::info::sticky_key::StickyKey;
 use crate::locks::{Lock, LockError, lock_shard};

@@ -21,7 +21,7 @@ use tokio::time::Instant;
 use super::actors::{Actors, placement_hash};
 use super::logic::claims::Question;
 use super::logic::handoff::MAX_MISPLACED_KEYS;
-use super::upkeep::HostContext;
+use super::plugin::HostContext;
 use crate::actors::client::check_key;
 use crate::contract::info::sticky_key::StickyKey;
 
@@ -110,8 +110,10 @@ impl<T: Send + 'static> ClaimHandler<T> {
         }
         let encoded = match message {
             Message::Claim(key, question) => {
-                let key = (key, placement_hash(key, settings));
-                postcard::to_vec(&actors.with_table(|table| table.answer(from, key, question)))
+                let hash = placement_hash(key, settings);
+                postcard::to_vec(
+                    &actors.with_table(|table| table.answer(from, key, hash, question)),
+                )
             }
             Message::Strays(keys) => {
                 postcard::to_vec(&actors.with_table(|table| table.on_misplaced_report(from, &keys)))

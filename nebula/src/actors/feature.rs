@@ -14,7 +14,6 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::serve::supervisor::lifecycle::DesiredState;
 use futures_util::FutureExt as _;
 use futures_util::future::{join, join_all};
 use nebula_util::discard::Discard as _;
@@ -28,6 +27,7 @@ use crate::node::feature::{Feature, FinalCheck, Stage, Stopping};
 use crate::node::report::ObjectsReport;
 use crate::node::support::others_serving;
 use crate::serve::instance::ServiceHandle;
+use crate::serve::supervisor::lifecycle::DesiredState;
 
 /// How often a shutdown checks on actors and their other providers.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);

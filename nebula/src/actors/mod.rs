@@ -25,6 +25,7 @@ mod handler;
 mod key;
 pub(crate) mod logic;
 pub(crate) mod node;
+mod plugin;
 mod reactivation;
 pub(crate) mod report;
 mod supervise;
@@ -35,7 +36,7 @@ mod waiting_cast;
 
 pub use client::{NoKey, OneObject, WithKey};
 pub use key::Key;
-pub use logic::table::LeaveReason;
+pub use logic::deactivation::LeaveReason;
 pub use timer::{Timer, TimerMethod};
 
 pub use crate::node::report::{ObjectReport, ObjectsReport};

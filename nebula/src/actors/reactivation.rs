@@ -22,8 +22,8 @@ use tokio::time::{Instant, sleep};
 use super::actors::{ActorTable, Actors, placement_hash};
 use super::exchange::Message;
 use super::logic::table::{Availability, TICK};
+use super::plugin::HostContext;
 use super::turn::Turn;
-use super::upkeep::HostContext;
 use crate::locks::has_session;
 
 /// The maximum number of concurrent reactivations. A move must not flood the database.

@@ -67,7 +67,8 @@ impl<T: Send + 'static> Actors<T> {
 /// Runs `work` in `scope` until `deadline`, while `lock` is held.
 pub(super) async fn supervise<R>(
     scope: HandlerScope,
-    (deadline, lock): (Instant, Option<Arc<Lock>>),
+    deadline: Instant,
+    lock: Option<Arc<Lock>>,
     work: impl Future<Output = R>,
 ) -> Result<R, Interruption> {
     tokio::select! {

@@ -150,7 +150,7 @@ impl<T: Send + 'static> Actors<T> {
         loop {
             let turn = self.enter_for_timer(key).await;
             let is_same_activation = |turn: &Turn<T>| {
-                turn.actor.as_ref().is_some_and(|it| it.key.0.is_same_activation(key))
+                turn.actor.as_ref().is_some_and(|actor| actor.key.0.is_same_activation(key))
             };
             if let Some(turn) = turn.filter(|turn| turn.is_ready() && is_same_activation(turn)) {
                 return turn;
@@ -161,8 +161,9 @@ impl<T: Send + 'static> Actors<T> {
     }
 
     fn timer_meter(&self) -> Arc<WorkMeter> {
-        let host =
-            self.host_context().and_then(|it| Some((it.host.node()?, it.info.service_name())));
+        let host = self
+            .host_context()
+            .and_then(|context| Some((context.host.node()?, context.info.service_name())));
         host.map_or_else(WorkMeter::unreported, |(node, service)| {
             node.work().meter(WorkKind::Actor, &format!("{service} (timers)"))
         })
@@ -176,7 +177,7 @@ impl<T: Send + 'static> Actors<T> {
         let scope = self.scope(key.as_str(), deadline, work.inherited_headers());
         let lock = turn.lock();
         let actor = turn.begin();
-        let run = supervise(scope, (deadline, lock), async move { method(actor).await });
+        let run = supervise(scope, deadline, lock, async move { method(actor).await });
         let result = run.instrument(work.span().clone()).await.map_err(|cause| cause.to_string());
         work.finish_with(&result);
         match result {

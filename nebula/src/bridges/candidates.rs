@@ -111,7 +111,7 @@ impl Proxy for BridgeProxy {
         };
         let find = || ProviderQuery { local_node, plan }.find_bridges(view, id);
         let cached =
-            is_unrestricted.then(|| self.0.with((view, key), find, |list| Arc::clone(&list.nodes)));
+            is_unrestricted.then(|| self.0.with(view, key, find, |list| Arc::clone(&list.nodes)));
         let nodes = cached.flatten().unwrap_or_else(|| find().into());
 
         (!nodes.is_empty()).then(|| Ok(Proxied { nodes, route: Arc::new(BridgeRoute(id)) }))

@@ -21,7 +21,8 @@ impl ProxyRoute for BridgeRoute {
     fn add_headers(
         &self,
         plan: &CallPlan,
-        (encoding, hints): (NegotiatedEncoding, CallHints),
+        encoding: NegotiatedEncoding,
+        hints: CallHints,
         headers: &mut Headers,
     ) -> Result<(), String> {
         if let Some(version) = &plan.version {

@@ -96,7 +96,8 @@ impl CalledMethod {
 
     /// Whether the method is idempotent, as far as the caller knows.
     pub(crate) fn is_idempotent(&self) -> bool {
-        self.is_declared_idempotent() || self.contract().is_some_and(|(_, it)| it.is_idempotent())
+        self.is_declared_idempotent()
+            || self.contract().is_some_and(|(_, method)| method.is_idempotent())
     }
 
     pub(crate) fn is_declared_idempotent(&self) -> bool {

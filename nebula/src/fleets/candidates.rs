@@ -11,7 +11,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::hubs::cache::Locations;
 use super::hubs::located::Located;
-use super::hubs::lookup::{LookupError, look_up};
+use super::hubs::lookup::{Awaited, LookupError, look_up};
 use super::hubs::protocol::{Filter, Lookup, MethodFilter, NodeKind};
 use super::route::HubRoute;
 use crate::call::candidates::names::with_name;
@@ -37,16 +37,28 @@ pub(crate) struct HubQuery<'a> {
     pub(super) plan: &'a CallPlan,
     pub(super) locations: &'a Arc<Locations>,
     pub(crate) lookup: Lookup,
+    awaited: Awaited,
     began: Instant,
     backoff: Backoff,
 }
 
 impl<'a> HubQuery<'a> {
-    pub(crate) fn new(
+    pub(super) fn multicast(
         locations: &'a Arc<Locations>,
-        ProxyCall { local_node, plan }: ProxyCall<'a>,
-        is_multicast: bool,
+        call: ProxyCall<'a>,
     ) -> Result<Self, NoCandidates> {
+        let mut query = Self::unicast(locations, call)?;
+        query.lookup.limit = u32::MAX;
+        query.awaited = Awaited::AllHubs;
+        Ok(query)
+    }
+
+    pub(super) fn unicast(
+        locations: &'a Arc<Locations>,
+        call: ProxyCall<'a>,
+    ) -> Result<Self, NoCandidates> {
+        let ProxyCall { local_node, plan } = call;
+
         let reject = |why| Err(NoCandidates::Final(plan.empty_report().with_fatal_error(why)));
         let kind =
             if plan.method.is_served_by_leaves() { NodeKind::Leaves } else { NodeKind::Members };
@@ -63,6 +75,7 @@ impl<'a> HubQuery<'a> {
                 );
             }
         };
+
         let is_for_leaf = local_node.mesh.is_via_hub();
         let is_named = filter.named_count().is_some();
         let needs_all = matches!(plan.policy, Policy::Sticky(_) | Policy::Pinned(_));
@@ -71,6 +84,7 @@ impl<'a> HubQuery<'a> {
                 "a leaf, and a `sticky` call, must name the leaves to call, with `node(..)`, `to` or `among`",
             );
         }
+
         let (service, name) = plan.method.names();
         let method = MethodFilter {
             service: service.to_owned(),
@@ -78,11 +92,12 @@ impl<'a> HubQuery<'a> {
             signatures: plan.key.into_iter().chain(plan.shorter_keys()).collect(),
             version: plan.version.as_ref().map(ToString::to_string),
         };
+
         let tries_all = plan.failover_if.is_some();
         let sample_size = if tries_all { MAX_ATTEMPTS } else { SAMPLE_SIZE };
-        let limit = if is_multicast || needs_all || is_named { u32::MAX } else { sample_size };
-        let awaits_slow_hubs = needs_all || plan.uses_replica_order || plan.failover_if.is_some();
-        // An actor has one node, however fast the others are.
+        let limit = if needs_all || is_named { u32::MAX } else { sample_size };
+        let awaits_slow_hubs = needs_all || plan.uses_replica_order || tries_all;
+        // A key has one owner, however fast the others are.
         let pings = plan.via.needs_ping && !needs_all && filter.named_count() != Some(1);
         let lookup = Lookup {
             kind,
@@ -94,21 +109,27 @@ impl<'a> HubQuery<'a> {
             awaits_slow_hubs,
             tries_all,
         };
-        Ok(Self { local_node, plan, locations, lookup, began: Instant::now(), backoff: BACKOFF })
+        Ok(Self {
+            local_node,
+            plan,
+            locations,
+            lookup,
+            awaited: Awaited::FirstCandidate,
+            began: Instant::now(),
+            backoff: BACKOFF,
+        })
     }
 
     /// Asks the hubs once. The call keeps half of its time, unless a leaf asks its only hub.
-    pub(crate) fn ask(
-        &self,
-        needs_all: bool,
-    ) -> impl Future<Output = Result<Located, LookupError>> + use<> {
+    pub(crate) fn ask(&self) -> impl Future<Output = Result<Located, LookupError>> + use<> {
         let mesh = self.local_node.mesh.clone();
         let locations = Arc::clone(self.locations);
         let lookup = self.lookup.clone();
+        let awaited = self.awaited;
         let reserved = if mesh.is_via_hub() { Duration::ZERO } else { self.plan.remaining() / 2 };
         let deadline = self.plan.time_budget.deadline() - reserved;
         async move {
-            let listing = look_up(&mesh, &locations.roster, &lookup, needs_all, deadline).await?;
+            let listing = look_up(&mesh, &locations.roster, &lookup, awaited, deadline).await?;
             Ok(Located::new(&lookup, listing))
         }
     }
@@ -122,6 +143,7 @@ impl<'a> HubQuery<'a> {
             Err(LookupError::NoHub) => !mesh.has_joined(),
             Err(LookupError::Detached | LookupError::Hub(_)) => true,
         };
+
         match self.plan.wait {
             ProviderWaitLimit::NoWait => self.began,
             ProviderWaitLimit::WhileLikely if !is_uncertain => {
@@ -171,20 +193,23 @@ impl<'a> HubQuery<'a> {
         } else {
             let joining = self.local_node.mesh.joining();
             parts.extend(
-                joining.borrow().tried.iter().map(|it| format!("{}: {}", it.target, it.outcome)),
+                joining
+                    .borrow()
+                    .tried
+                    .iter()
+                    .map(|seed| format!("{}: {}", seed.target, seed.outcome)),
             );
         }
+
         parts.truncate(4);
         report.with_fatal_error(&parts.join("; "))
     }
-}
 
-impl HubQuery<'_> {
     /// Returns `None` if the hubs must be asked.
     pub(super) fn cached(&self) -> Option<Proxied> {
         let located = self.locations.get(&self.lookup)?;
         let mesh = &self.local_node.mesh;
-        let is_lost = |id| located.get(id).is_none_or(|it| it.has_lost_hub(mesh));
+        let is_lost = |id| located.get(id).is_none_or(|location| location.has_lost_hub(mesh));
         if located.nodes.iter().all(|node| is_lost(&node.id)) {
             located.invalidate();
             return None;
@@ -195,7 +220,7 @@ impl HubQuery<'_> {
     pub(super) async fn find(mut self) -> Result<Proxied, NoCandidates> {
         let Self { local_node, plan, .. } = self;
         loop {
-            let ask = self.ask(false).map_ok(Arc::new);
+            let ask = self.ask().map_ok(Arc::new);
             let locations = Arc::clone(self.locations);
             let lookup = self.lookup.clone();
             // Other calls may wait for this lookup, so it must advance even if this call is not polled.
@@ -221,7 +246,7 @@ impl HubQuery<'_> {
             TargetFilter::Among(set) => set
                 .names
                 .iter()
-                .filter_map(|it| with_name(&located.nodes, it).first())
+                .filter_map(|name| with_name(&located.nodes, name).first())
                 .cloned()
                 .collect(),
             _ => Arc::clone(&located.nodes),

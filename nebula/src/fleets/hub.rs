@@ -7,7 +7,7 @@
 //! - `forward` and `multicast` forward signed calls to their next hop.
 //! - The other methods carry events, and are implemented in `events/relay/`.
 //!
-//! A hub that drains or stops first asks its leaves to move to other hubs: see `hand_over`.
+//! A hub that drains or stops first asks its leaves to move to other hubs: see `handover.rs`.
 
 use std::sync::{Arc, OnceLock, Weak};
 use std::task::{Context, Poll, Waker};
@@ -23,7 +23,7 @@ use macula::rpc::{
     Answer, Handled, Handler, HandlerError, HandlerFuture, Incoming, Method, Service, StopReason,
 };
 use nebula_util::discard::Discard as _;
-use nebula_util::wait::deadline_after;
+
 use serde::Serialize;
 use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::sync::CancellationToken;
@@ -41,7 +41,7 @@ use crate::events::relay::service::serve as serve_events;
 use crate::fleets::candidates::SAMPLE_SIZE;
 use crate::fleets::hubs::cache::Locations;
 use crate::fleets::hubs::listing::{MemberLister, list_leaves};
-use crate::fleets::hubs::lookup::look_up;
+use crate::fleets::hubs::lookup::{Awaited, look_up};
 use crate::fleets::hubs::protocol::{
     Filter, LOOKUP, Listing, Lookup, MAX_LISTED_FOR_LEAF, MethodFilter, NodeKind,
 };
@@ -72,7 +72,6 @@ const METHODS: [(&str, u64, usize); 14] = [
 const MAX_LEAF_LOOKUP_BYTES: usize = 64 << 10;
 /// The interval at which open streams are authorized again.
 const REAUTHORIZE_INTERVAL: Duration = Duration::from_secs(1);
-const HANDOVER_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The handler of `nebula.hub`. It exists before its node, so that a hub's first record already has
 /// the service, and gets its `Hub` in `start`.
@@ -80,7 +79,7 @@ const HANDOVER_POLL_INTERVAL: Duration = Duration::from_millis(50);
 pub(crate) struct HubService(OnceLock<Weak<Hub>>);
 
 /// The state of a running hub, which the node's extensions own.
-struct Hub {
+pub(super) struct Hub {
     /// A weak handle to the node.
     node: Box<dyn Fn() -> Option<Node> + Send + Sync>,
     mesh: Mesh,
@@ -88,7 +87,7 @@ struct Hub {
     members: MemberLister,
     forwarder: Forwarder,
     /// Cancelled at the end of `stop`, which aborts the idle forwarded streams.
-    stopping: CancellationToken,
+    pub(super) stopping: CancellationToken,
 }
 
 impl HubService {
@@ -255,8 +254,9 @@ impl Hub {
             (NodeKind::Leaves, Some(_))
                 if lookup.filter.named_count().is_some_and(|n| n <= MAX_LISTED_FOR_LEAF) =>
             {
-                let needs_all = lookup.filter.named_count() != Some(1);
-                let found = look_up(mesh, &locations.roster, &lookup, needs_all, halfway).await;
+                let is_one_leaf = lookup.filter.named_count() == Some(1);
+                let awaited = if is_one_leaf { Awaited::FirstCandidate } else { Awaited::AllHubs };
+                let found = look_up(mesh, &locations.roster, &lookup, awaited, halfway).await;
                 found.map_err(|_| HandlerError::Draining)?
             }
             _ => return Err(invalid("a leaf must name a method, and at most 1024 leaves")),
@@ -321,7 +321,7 @@ fn add_missing_members(
     );
 
     let revision = node.live.revision();
-    let roster = CallRoster::for_service(node, (&method.service, selector), &listed, revision);
+    let roster = CallRoster::for_service(node, &method.service, selector, &listed, revision);
     listing.missing.extend(roster.nodes.missing.iter().cloned());
     listing.unlisted.unnamed_replicas = roster.unnamed(node) as u64;
 
@@ -360,52 +360,5 @@ impl Hop for SingleHop<'_> {
 
     fn stopping(&self) -> &CancellationToken {
         &self.hub.stopping
-    }
-}
-
-/// Moves the leaves of a hub to the other hubs, and returns whether none is left. Unresponsive
-/// leaves alone delay it by at most `unresponsive_timeout`.
-pub(crate) async fn hand_over(
-    node: &Node,
-    within: Duration,
-    unresponsive_timeout: Duration,
-) -> bool {
-    let Some(hub) = node.extensions().get::<Arc<Hub>>() else { return true };
-    let mesh = &hub.mesh;
-    let deadline = deadline_after(within);
-
-    events::report_positions(node);
-    let has_other_hub = mesh.redirect_leaves(within / 2);
-
-    // An unresponsive leaf may only be slow. If it is offline, its connection times out.
-    let has_leaves = |counts_unresponsive| {
-        mesh.leaves().iter().any(|leaf| counts_unresponsive || leaf.round_trip().is_some())
-    };
-    let unresponsive_deadline = deadline_after(unresponsive_timeout);
-    let must_wait = |now| now < deadline && has_leaves(now < unresponsive_deadline);
-    // The handover is abandoned if the hub accepts leaves again, as it does after `resume`.
-    while has_other_hub && must_wait(Instant::now()) && !mesh.accepts_leaves() {
-        sleep(HANDOVER_POLL_INTERVAL).await;
-    }
-
-    // The service is withdrawn only after a complete handover. A hub that stops while it still
-    // advertises the service counts as lost, because its leaves must find another.
-    !has_leaves(true) && !mesh.accepts_leaves() && mesh.set_advertised(HUB, false).is_ok()
-}
-
-/// Like [`hand_over`], and then aborts the streams that are idle.
-pub(crate) async fn stop(node: &Node, within: Duration) {
-    // The calls that the hub accepts meanwhile need the rest of the grace period.
-    if !hand_over(node, within, within / 2).await {
-        let (leaves, _) = node.mesh().leaf_count();
-        tracing::warn!(target: "nebula::node::shutdown", leaves, "leaves were not handed over to another hub");
-    }
-    node.extensions().get::<Arc<Hub>>().inspect(|hub| hub.stopping.cancel());
-}
-
-/// Undoes [`hand_over`].
-pub(crate) fn resume(node: &Node) {
-    if node.mesh().set_advertised(HUB, true).is_ok() {
-        node.mesh().accept_leaves();
     }
 }

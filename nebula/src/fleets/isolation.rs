@@ -22,6 +22,12 @@ struct Side {
     hubs: usize,
 }
 
+/// A member that was lost, and may still run.
+struct Loss {
+    is_hub: bool,
+    at: Duration,
+}
+
 impl Side {
     fn count(are_hubs: impl Iterator<Item = bool>) -> Self {
         let mut side = Self::default();
@@ -48,24 +54,24 @@ fn why_cut_off(node: &Node) -> Option<&'static str> {
 
 /// The live and the lost members, unless none is lost.
 fn sides(node: &Node) -> Option<(Side, Side)> {
-    let history = node.history();
-    let lost = Vec::from_iter(
-        (history.departure_table.lock().with_times())
-            .filter(|(it, _)| it.may_still_run())
-            .map(|(it, at)| (it.tags.iter().any(|tag| tag == HUB), at)),
-    );
+    let lost: Vec<_> = (node.history().departure_table.lock().with_times())
+        .filter(|(departure, _)| departure.may_still_run())
+        .map(|(departure, at)| Loss { is_hub: departure.tags.iter().any(|tag| tag == HUB), at })
+        .collect();
     if lost.is_empty() {
         return None;
     }
+
     let view = node.mesh().view();
-    let records = view.nodes().iter().filter_map(|it| it.record.as_deref());
-    let live = Side::count(records.map(|it| it.tags.contains(HUB)));
+    let records = view.nodes().iter().filter_map(|member| member.record.as_deref());
+    let live = Side::count(records.map(|record| record.tags.contains(HUB)));
+
     // Unrelated crashes must not add up to a partition.
-    let hubs_lost_at = Vec::from_iter(lost.iter().filter(|it| it.0).map(|it| it.1));
-    let counts = |at: Duration| {
-        live.others == 0 || hubs_lost_at.iter().any(|it| it.abs_diff(at) < SAME_EVENT)
+    let lost_hubs: Vec<_> = lost.iter().filter(|loss| loss.is_hub).collect();
+    let counts = |loss: &&Loss| {
+        live.others == 0 || lost_hubs.iter().any(|hub| hub.at.abs_diff(loss.at) < SAME_EVENT)
     };
-    Some((live, Side::count(lost.iter().filter(|it| counts(it.1)).map(|it| it.0))))
+    Some((live, Side::count(lost.iter().filter(counts).map(|loss| loss.is_hub))))
 }
 
 /// Sends the leaves to other hubs while this one is cut off. Those that find none stay attached.
@@ -82,6 +88,7 @@ pub(super) async fn shed_leaves_while_cut_off(node: Node) {
             }
             continue;
         };
+
         let (leaves, _) = mesh.leaf_count();
         if leaves > 0 {
             mesh.note_incident(IncidentKind::HubIsolated, "", reason);

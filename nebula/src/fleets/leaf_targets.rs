@@ -6,7 +6,7 @@ use nebula_codec::wire::Wire;
 
 use crate::call::client::raw::RawCall;
 use crate::call::error::candidate_report::CandidateReport;
-use crate::call::multicast::targets::Targets;
+use crate::call::multicast::targets::{Search, Targets};
 use crate::call::plan::calling_node::in_runtime;
 use crate::call::plan::spec::CallSpec;
 use crate::call::quorum::fanout::FanoutKind;
@@ -40,7 +40,8 @@ fn leaf_targets(spec: &CallSpec<'_>) -> BoxFuture<'static, LeafTargets> {
     let call = spec.node().zip(spec.inspect(|query, _| query.plan.clone()));
     let find = async move {
         let Some((local_node, mut plan)) = call else { return LeafTargets::default() };
-        let targets = Targets::find(&local_node, &mut plan, FanoutKind::All, None, true).await;
+        let targets =
+            Targets::find(&local_node, &mut plan, FanoutKind::All, None, Search::Wait).await;
         let nodes = targets.nodes.iter().filter(|node| plan.via.provider(&node.id).is_some());
         let missing = targets.coverage.missing.to_vec();
         let route = plan.via.route.iter().filter(|_| !missing.is_empty());

@@ -9,7 +9,7 @@ use nebula_util::wait::deadline_after;
 use crate::cluster::IntoSelector;
 use crate::cluster::logic::snapshot::NodeRef;
 use crate::contract::error::{Error, Result};
-use crate::fleets::hubs::lookup::look_up;
+use crate::fleets::hubs::lookup::{Awaited, look_up};
 use crate::fleets::hubs::protocol::{Filter, Listed, Lookup, NodeKind};
 use crate::node::cluster::ClusterHandle;
 
@@ -75,7 +75,10 @@ impl LeafInfo {
             name: leaf.name,
             tags: details.tags,
             services: details.services,
-            hub: NodeRef { id: leaf.hub, name: hubs.get(&leaf.hub).map_or("", |it| it).into() },
+            hub: NodeRef {
+                id: leaf.hub,
+                name: hubs.get(&leaf.hub).map_or("", String::as_str).into(),
+            },
             attached_for: leaf.age,
             round_trip: leaf.round_trip,
         }
@@ -111,6 +114,7 @@ impl ClusterHandle<'_> {
             if node.mesh().is_via_hub() {
                 return Err(Error::msg("a leaf cannot list the fleet; call this on a member"));
             }
+
             let lookup = Lookup {
                 kind: NodeKind::Leaves,
                 method: None,
@@ -122,8 +126,11 @@ impl ClusterHandle<'_> {
                 tries_all: false,
             };
             let roster = &node.feature::<super::Fleets>().locations.roster;
-            let found = look_up(node.mesh(), roster, &lookup, true, deadline_after(TIMEOUT)).await;
+            let found =
+                look_up(node.mesh(), roster, &lookup, Awaited::AllHubs, deadline_after(TIMEOUT))
+                    .await;
             let listing = found.map_err(Error::new)?;
+
             let missing_hubs = listing.missing_hubs();
             let long_lost_hubs = listing.long_lost_hubs();
             let clones = listing.unlisted.clones;

@@ -5,6 +5,7 @@
 mod candidates;
 #[cfg(feature = "metrics")]
 mod gauges;
+mod handover;
 mod hub;
 pub(crate) mod hubs;
 pub(crate) mod isolation;
@@ -68,16 +69,16 @@ impl Feature for Fleets {
 
     fn stop<'a>(&'a self, node: &'a Node, stage: Stage) -> Option<Stopping<'a>> {
         let Stage::HandOver { grace } = stage else { return None };
-        Some(hub::stop(node, grace).map(|()| None).boxed())
+        Some(handover::stop(node, grace).map(|()| None).boxed())
     }
 
     fn drain<'a>(&'a self, node: &'a Node, timeout: Duration) -> BoxFuture<'a, Option<String>> {
-        let handover = hub::hand_over(node, timeout, timeout);
+        let handover = handover::hand_over(node, timeout, timeout);
         handover.map(|is_done| (!is_done).then(|| HUB.to_owned())).boxed()
     }
 
     fn resume(&self, node: &Node) {
-        hub::resume(node);
+        handover::resume(node);
     }
 
     #[cfg(feature = "testing")]
@@ -105,11 +106,11 @@ impl Proxy for Hubs {
     }
 
     fn known(&self, call: ProxyCall<'_>, _: &View) -> Option<Result<Proxied, NoCandidates>> {
-        HubQuery::new(&self.0, call, false).map(|query| query.cached()).transpose()
+        HubQuery::unicast(&self.0, call).map(|query| query.cached()).transpose()
     }
 
     fn find<'a>(&'a self, call: ProxyCall<'a>) -> BoxFuture<'a, Result<Proxied, NoCandidates>> {
-        Box::pin(async move { HubQuery::new(&self.0, call, false)?.find().await })
+        Box::pin(async move { HubQuery::unicast(&self.0, call)?.find().await })
     }
 
     fn find_targets<'a>(

@@ -29,7 +29,7 @@ use crate::call::error::CallError;
 use crate::call::multicast::rolling::successors::max_wait;
 use crate::call::plan::calling_node::CallingNode;
 use crate::call::plan::proxy::{
-    Dispatch, Outbound, ProxiedProvider, ProxyCall, ProxyRoute, Relocated,
+    Dispatch, Launch, Outbound, ProxiedProvider, ProxyCall, ProxyRoute, Relocated,
 };
 use crate::call::plan::{CallPlan, TargetFilter};
 use crate::call::reply::NodeRef;
@@ -124,10 +124,10 @@ impl ProxyRoute for HubRoute {
         gaps.map(|(id, gap)| (*id, (gap.hub.clone(), gap.reason.clone()))).collect()
     }
 
-    fn check(&self, plan: &CallPlan, target: &NodeRef, is_rolling: bool) -> Result<(), CallError> {
+    fn check(&self, plan: &CallPlan, target: &NodeRef, launch: Launch) -> Result<(), CallError> {
         let why = match self.located.summary.gaps.get(&target.id) {
             Some(gap) => format!("{target} is a hub that {}", Safe(&gap.reason)),
-            None if is_rolling && !self.located.is_fresh() => {
+            None if launch == Launch::Rolling && !self.located.is_fresh() => {
                 format!("{target} is no longer online, or no longer eligible")
             }
             None => return Ok(()),
@@ -167,14 +167,13 @@ impl HubRoute {
         plan.time_budget = DeadlineBudget::fixed(began + max_wait.max(REATTACH_TIME));
 
         let call = ProxyCall { local_node: &local_node, plan: &plan };
-        let is_multicast = false;
-        let mut query = HubQuery::new(&self.locations, call, is_multicast).ok()?;
+        let mut query = HubQuery::unicast(&self.locations, call).ok()?;
 
         loop {
-            let needs_all = false;
-            let found = query.ask(needs_all).await;
+            let found = query.ask().await;
             // While a hub does not answer, the target may be on its way to another hub.
-            let is_reattaching = found.as_ref().map_or(true, |l| !l.summary.gaps.is_empty());
+            let is_reattaching =
+                found.as_ref().map_or(true, |located| !located.summary.gaps.is_empty());
             if let Ok(located) = found {
                 // A namesake that the first lookup did not list is the target after a restart with
                 // a new key. One that it did list is another target.

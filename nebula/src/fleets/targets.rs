@@ -14,6 +14,7 @@ use tokio::time::Instant;
 use super::candidates::HubQuery;
 use super::hubs::cache::Locations;
 use super::hubs::located::Located;
+use super::hubs::lookup::LookupError;
 use super::hubs::protocol::MAX_LISTED_FOR_LEAF;
 use crate::call::candidates::NoCandidates;
 use crate::call::plan::calling_node::CallingNode;
@@ -31,9 +32,10 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) async fn find_targets(
     locations: &Arc<Locations>,
-    call @ ProxyCall { local_node, plan }: ProxyCall<'_>,
+    call: ProxyCall<'_>,
     kind: FanoutKind,
 ) -> Result<ProxiedTargets, NoCandidates> {
+    let ProxyCall { local_node, plan } = call;
     let reject = |why: &str| Err(NoCandidates::Final(plan.empty_report().with_fatal_error(why)));
 
     if kind.is_majority() && !matches!(plan.targets, TargetFilter::Among(_)) {
@@ -41,66 +43,77 @@ pub(super) async fn find_targets(
             "a majority needs a fixed total, which hubs do not know; use `at_least`, or name the nodes with `among`",
         );
     }
-    let mut query = HubQuery::new(locations, call, true)?;
-    let converged_at = Instant::now() + CONVERGENCE_TIMEOUT.min(plan.remaining() / 3);
-    let recovered_at = Instant::now() + STALL_TIMEOUT.min(plan.remaining() / 3);
-    let found = loop {
-        let found = query.ask(true).await;
-        let limit = match (&found, kind) {
-            (Ok(it), FanoutKind::Quorum(threshold))
-                if plan.wait == ProviderWaitLimit::UntilDeadline
-                    && it.nodes.len()
-                        < threshold.required(
-                            query.lookup.filter.named_count().unwrap_or(0),
-                            it.nodes.len(),
-                        ) =>
-            {
-                plan.time_budget.deadline()
-            }
-            (Ok(it), FanoutKind::All | FanoutKind::Rolling)
-                if it.summary.has_stalled_hub
-                    && !it.nodes.is_empty()
-                    && query.lookup.filter.named_count() != Some(it.nodes.len()) =>
-            {
-                recovered_at
-            }
-            (Ok(it), _) if !it.nodes.is_empty() => {
-                if it.summary.gaps.values().any(|gap| gap.is_transient) {
-                    converged_at
-                } else {
-                    plan.started
-                }
-            }
-            _ => query.wait_limit(found.as_ref()),
-        };
-        if !query.back_off(limit).await? {
-            break found;
-        }
-    };
-    let why =
-        found.as_ref().map_or(true, |it| it.nodes.is_empty()).then(|| query.report(found.as_ref()));
-    let is_named = query.lookup.filter.named_count().is_some();
+
+    let mut query = HubQuery::multicast(locations, call)?;
+    let found = look_up_until_settled(&mut query, kind).await?;
+    let has_nodes = found.as_ref().is_ok_and(|located| !located.nodes.is_empty());
+    let why = (!has_nodes).then(|| query.report(found.as_ref()));
+
     let mut located = found.unwrap_or_else(|_| Located::new(&query.lookup, Default::default()));
     if located.summary.is_truncated {
         return reject(&format!("a leaf can call at most {MAX_LISTED_FOR_LEAF} nodes at a time"));
     }
+
+    // The hubs fan the call out, unless it is rolling or comes from a leaf.
     if !matches!(kind, FanoutKind::Rolling) && !query.lookup.is_for_leaf && !is_leaf(local_node) {
         let CallingNode { mesh, handle, .. } = local_node;
         located.batches = Some(Batches::new(mesh.clone(), handle.clone(), located.address.clone()));
     }
+
     let located = Arc::new(located);
     let Proxied { nodes, route } = query.proxied(Arc::clone(&located));
     let (nodes, coverage) = match &plan.targets {
         TargetFilter::Among(_) => (nodes, duplicates(&located)),
-        _ => listed(plan, kind, &located, is_named && !located.may_match_more),
+        _ => listed(plan, kind, &located),
     };
     Ok(ProxiedTargets { nodes, routes: vec![route], coverage, why })
 }
 
+/// Repeats the lookup while a later one is likely to list more of the call's nodes.
+async fn look_up_until_settled(
+    query: &mut HubQuery<'_>,
+    kind: FanoutKind,
+) -> Result<Result<Located, LookupError>, NoCandidates> {
+    let plan = query.plan;
+    let named = query.lookup.filter.named_count();
+    let converged_at = Instant::now() + CONVERGENCE_TIMEOUT.min(plan.remaining() / 3);
+    let recovered_at = Instant::now() + STALL_TIMEOUT.min(plan.remaining() / 3);
+
+    let wait_limit = |located: &Located| {
+        let listed = located.nodes.len();
+        match kind {
+            FanoutKind::Quorum(threshold)
+                if plan.wait == ProviderWaitLimit::UntilDeadline
+                    && listed < threshold.required(named.unwrap_or(0), listed) =>
+            {
+                Some(plan.time_budget.deadline())
+            }
+            _ if listed == 0 => None,
+            FanoutKind::All | FanoutKind::Rolling
+                if located.summary.has_stalled_hub && named != Some(listed) =>
+            {
+                Some(recovered_at)
+            }
+            _ if located.summary.gaps.values().any(|gap| gap.is_transient) => Some(converged_at),
+            _ => Some(plan.started),
+        }
+    };
+
+    loop {
+        let found = query.ask().await;
+        let limit = found.as_ref().ok().and_then(wait_limit);
+        let limit = limit.unwrap_or_else(|| query.wait_limit(found.as_ref()));
+        if !query.back_off(limit).await? {
+            return Ok(found);
+        }
+    }
+}
+
 /// A call `among` names reaches one device per name, and so misses the others.
-fn duplicates(Located { nodes, summary, .. }: &Located) -> Coverage {
-    let namesakes = nodes.chunk_by(|a, b| a.name == b.name).filter_map(|it| it.get(1));
-    let namesakes = namesakes.map(|it| format!("{} (a second node with its name)", it.name));
+fn duplicates(located: &Located) -> Coverage {
+    let Located { nodes, summary, .. } = located;
+    let namesakes = nodes.chunk_by(|a, b| a.name == b.name).filter_map(|group| group.get(1));
+    let namesakes = namesakes.map(|node| format!("{} (a second node with its name)", node.name));
     let mut coverage = Coverage::default();
     coverage.set_missing(summary.unlisted.clone_labels().chain(namesakes).collect());
     coverage
@@ -108,25 +121,17 @@ fn duplicates(Located { nodes, summary, .. }: &Located) -> Coverage {
 
 /// Whether a multicast call to the nodes of this lookup would be complete.
 pub(super) fn is_complete(plan: &CallPlan, located: &Located) -> bool {
-    let is_named = match &plan.targets {
-        TargetFilter::Selector(selector) => matches_only_named(selector),
-        targets => !matches!(targets, TargetFilter::AnyNode),
-    };
-    let is_bounded = is_named && !located.may_match_more;
-    let (_, coverage) = listed(plan, FanoutKind::First, located, is_bounded);
+    let (_, coverage) = listed(plan, FanoutKind::First, located);
     coverage.missing.is_empty() && !located.summary.is_truncated
 }
 
-/// With `is_bounded`, no node can match once each of the call's names is listed.
-fn listed(
-    plan: &CallPlan,
-    kind: FanoutKind,
-    located: &Located,
-    is_bounded: bool,
-) -> (Arc<[NodeRef]>, Coverage) {
+/// The targets of a call, and the nodes that they lack.
+fn listed(plan: &CallPlan, kind: FanoutKind, located: &Located) -> (Arc<[NodeRef]>, Coverage) {
     let Located { nodes, summary, .. } = located;
     let unreached =
         Vec::from_iter(summary.missing.iter().cloned().chain(summary.unlisted.labels()));
+
+    // The names in the selector that are not fully listed.
     let mut absent = BTreeSet::new();
     if let TargetFilter::Selector(selector) = &plan.targets {
         absent.extend(named_nodes(selector));
@@ -143,11 +148,19 @@ fn listed(
             }
         }
     }
+
     let mut nodes = nodes.to_vec();
     if let FanoutKind::Quorum(_) = kind {
         nodes.dedup_by(|a, b| a.name == b.name);
     }
     let listed = nodes.len();
+
+    // Gaps matter unless the call names its nodes, and all of them are listed.
+    let is_named = match &plan.targets {
+        TargetFilter::Selector(selector) => matches_only_named(selector),
+        targets => !matches!(targets, TargetFilter::AnyNode),
+    };
+    let is_bounded = is_named && !located.may_match_more;
     let mut missing = BTreeSet::from_iter(absent.into_iter().map(str::to_owned));
     if !is_bounded || !missing.is_empty() || listed == 0 {
         missing.extend(summary.gaps.values().map(|gap| &gap.hub).chain(&unreached).cloned());
@@ -162,6 +175,7 @@ fn listed(
         }
     }
     missing.extend(summary.unlisted.clone_labels());
+
     let total = nodes.len().max(listed + missing.len());
     let mut coverage = Coverage { total, ..Coverage::default() };
     coverage.set_missing(missing.into_iter().collect());
@@ -172,5 +186,5 @@ fn is_leaf(local_node: &CallingNode) -> bool {
     local_node
         .mesh
         .certificate(&local_node.id())
-        .is_some_and(|it| it.id.role == macula::trust::Role::Leaf)
+        .is_some_and(|certificate| certificate.id.role == macula::trust::Role::Leaf)
 }

@@ -31,7 +31,7 @@ use super::{ForwardedCall, Target};
 use crate::call::providers::peers::Racer;
 use crate::call::routing::failover::{RetryDecision, RetryInfo};
 use crate::call::routing::outcome::Outcome;
-use crate::call::routing::race::{InFlight, Step};
+use crate::call::routing::race::{Attempts, InFlight, Step};
 use crate::call::routing::route::Route;
 
 /// Maximum number of failed attempts of one call, unless it has a stalled one.
@@ -172,9 +172,10 @@ impl<'a> Driver<'a> {
         }
 
         let lease = &call.incoming.lease;
-        let attempts = (self.in_flight(), self.final_error.is_none());
+        let attempts =
+            Attempts { in_flight: self.in_flight(), can_be_resent: self.final_error.is_none() };
         let step =
-            self.racer.poll((call.mesh(), lease.deadline()), (&mut self.route, call), attempts, cx);
+            self.racer.poll(call.mesh(), lease.deadline(), &mut self.route, call, attempts, cx);
 
         let progress = self.attempts.iter().map(|attempt| *attempt.progress.lock());
         let is_stuck = call.hints.is_idempotent && self.racer.race().is_stuck(progress);
@@ -247,10 +248,16 @@ impl<'a> Driver<'a> {
             return false;
         }
 
-        let failed = (failed, attempt.began.elapsed());
+        let elapsed = attempt.began.elapsed();
         let deadline = call.incoming.lease.deadline();
-        let decision =
-            self.racer.race_mut().on_failure(&mut self.route, call, in_flight, failed, deadline);
+        let decision = self.racer.race_mut().on_failure(
+            &mut self.route,
+            call,
+            in_flight,
+            failed,
+            elapsed,
+            deadline,
+        );
 
         in_flight != InFlight::None
             || (decision == RetryDecision::TryNext && self.failures < MAX_ATTEMPTS)

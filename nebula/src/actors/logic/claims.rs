@@ -18,9 +18,10 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::deactivation::LeaveReason;
 use super::mailbox::Waiter;
 use super::peers::{DirectoryEntry, Member, PeerLiveness, Source};
-use super::table::{LeaveReason, Table};
+use super::table::Table;
 
 /// How long a claim waits for its lock before it restarts: a skipped node may have recovered and
 /// still hold the lock.
@@ -81,9 +82,9 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
             self.record_reconnect();
         }
 
-        listed.iter().for_each(|listing| {
-            self.record_peer((listing.id, listing.incarnation), Source::Direct)
-        });
+        listed
+            .iter()
+            .for_each(|listing| self.record_peer(listing.id, listing.incarnation, Source::Direct));
         self.peers.set_listed(listed);
     }
 
@@ -156,10 +157,11 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
     pub(crate) fn answer(
         &mut self,
         from: N,
-        (key, key_hash): (&str, N::KeyHash),
+        key: &str,
+        key_hash: N::KeyHash,
         question: Question,
     ) -> Answer<N> {
-        self.record_peer((from, question.life), Source::Direct);
+        self.record_peer(from, question.life, Source::Direct);
         self.yield_shard(key_hash);
 
         let id = self.find(key);
@@ -192,7 +194,9 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
         question: Question,
         answer: &Answer<N>,
     ) {
-        answer.peers.iter().for_each(|peer| self.record_peer(*peer, Source::Indirect));
+        for &(peer, incarnation) in &answer.peers {
+            self.record_peer(peer, incarnation, Source::Indirect);
+        }
         if answer.cedes
             && question.epoch == self.epoch
             && let Some(peer) = self.peers.get(responder)
@@ -224,13 +228,13 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
         }
     }
 
-    fn record_peer(&mut self, (id, incarnation): (N, u64), source: Source) {
+    fn record_peer(&mut self, id: N, incarnation: u64, source: Source) {
         let local_node = self.local_node.0;
         let slots = &self.slots;
         let misplaced_keys =
             || slots.iter().flatten().filter(|slot| id.outranks(local_node, slot.key_hash)).count();
         if id != local_node {
-            self.peers.record_peer((id, incarnation), source, self.now, misplaced_keys);
+            self.peers.record_peer(id, incarnation, source, self.now, misplaced_keys);
         }
     }
 

@@ -3,9 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::deactivation::LeaveReason;
 use super::mailbox::Mailbox;
 use super::peers::Member;
-use super::table::{LeaveReason, TICK};
+use super::table::TICK;
 
 /// Length of a statistics window. An actor's calls are counted for the current and the previous
 /// window.

@@ -16,9 +16,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::deactivation::LeaveReason;
 use super::mailbox::Waiter;
 use super::peers::Member;
-use super::table::{Availability, LeaveReason, Table};
+use super::table::{Availability, Table};
 
 /// Maximum number of keys in one report of [misplaced actors](Table::misplaced_actors).
 pub(crate) const MAX_MISPLACED_KEYS: usize = 256;

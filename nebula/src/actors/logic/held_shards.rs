@@ -17,10 +17,11 @@
 //! A chain grows with each wait, so the delayed calls form no cycle. And no admitted call has the
 //! shortest chain of its shard, so steady calls cannot keep the shard busy.
 
+use super::deactivation::LeaveReason;
 use super::entry::Entry;
 use super::mailbox::Waiter;
 use super::peers::Member;
-use super::table::{Arrival, Availability, LeaveReason, TICK, Table};
+use super::table::{Arrival, Availability, TICK, Table};
 
 /// The actors that wait for an incoming call.
 pub(crate) trait CallChain {

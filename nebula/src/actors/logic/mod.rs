@@ -5,6 +5,7 @@
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
 pub(crate) mod claims;
+pub(crate) mod deactivation;
 pub(crate) mod entry;
 pub(crate) mod handoff;
 pub(crate) mod held_shards;

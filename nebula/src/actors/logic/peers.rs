@@ -97,7 +97,8 @@ impl<N: Member> Peers<N> {
     /// Records that a peer exists. `misplaced_keys` is called if the peer is new.
     pub(super) fn record_peer(
         &mut self,
-        (id, incarnation): (N, u64),
+        id: N,
+        incarnation: u64,
         source: Source,
         now: Duration,
         misplaced_keys: impl FnOnce() -> usize,

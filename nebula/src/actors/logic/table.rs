@@ -13,8 +13,8 @@
 //!    `on_leave`, and `finish` without an actor removes the entry, unless calls wait for a new
 //!    actor.
 //!
-//! An entry's *id* is its index in `slots`, and is reused after its removal. `handoff.rs` and
-//! `held_shards.rs` have further methods of the table.
+//! An entry's *id* is its index in `slots`, and is reused after its removal. `deactivation.rs`,
+//! `handoff.rs` and `held_shards.rs` have further methods of the table.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -22,6 +22,7 @@ use std::time::Duration;
 
 use hashlink::LinkedHashSet;
 
+use super::deactivation::LeaveReason;
 use super::entry::Entry;
 use super::held_shards::{CallChain, HeldShard};
 use super::mailbox::Waiter;
@@ -37,34 +38,6 @@ const STALL_THRESHOLD: Duration = Duration::from_secs(2);
 /// Iteration order is never used: lists are built from [`Table::entries`].
 #[allow(clippy::disallowed_types)]
 type KeyIndex = std::collections::HashMap<Arc<str>, u32>;
-
-/// The reason for an actor's deactivation, passed to `on_leave`.
-///
-/// The hook runs for up to 5 s, after the actor's last call and before the key's next activation.
-/// It is skipped after a crash, an interrupted `&mut self` method or timer,
-/// [`Key::discard`](crate::keyed::Key::discard), or the loss of the lock in
-/// [exclusive mode](nebula::Service::exclusive).
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-#[non_exhaustive]
-pub enum LeaveReason {
-    /// The actor received no call within the [idle timeout](nebula::Service::idle_after).
-    Idle,
-    /// The node has [too many actors](nebula::Service::max_objects), and evicted the one that was
-    /// idle longest.
-    Crowded,
-    /// The key moves to another node, or another node also had an actor for this key.
-    Moved,
-    /// The service no longer accepts calls on this node.
-    Stopped,
-}
-
-impl LeaveReason {
-    /// Whether queued calls must resolve the owner of the key again.
-    #[inline]
-    fn releases_key(self) -> bool {
-        matches!(self, Self::Moved | Self::Stopped)
-    }
-}
 
 /// The settings of a keyed service.
 #[derive(Clone, Copy, Debug)]
@@ -147,7 +120,7 @@ pub(crate) struct Table<N: Member, O, W> {
     /// The number of entries with `deactivation_reason`.
     pub(crate) deactivating_count: usize,
     /// Entries whose actors await deactivation. May contain duplicates.
-    deactivations: VecDeque<u32>,
+    pub(super) deactivations: VecDeque<u32>,
     /// The entries of an exclusive service that run a call or a loader, with its start.
     pub(super) busy: BTreeMap<u32, Duration>,
     /// The shards that this node keeps for their running calls. Empty while the service serves.
@@ -261,7 +234,7 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
         let arrival = self.acquire_or_enqueue(id, || chain.length(), waiter);
         if let (Arrival::Turn(..) | Arrival::Queued, Some(entry)) = (&arrival, self.entry(id)) {
             entry.touch(now, 1);
-            self.set_idle(id, false);
+            self.mark_used(id);
         }
         arrival
     }
@@ -323,14 +296,19 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
         Arrival::Queued
     }
 
-    /// Adds the entry to the end of the idle list unless it is in that list, or removes it.
+    /// Adds the entry to the end of the idle list, unless it is in that list.
     #[inline]
-    fn set_idle(&mut self, id: u32, is_idle: bool) {
-        let Some(entry) = self.entry(id) else { return };
-        match (std::mem::replace(&mut entry.is_idle, is_idle), is_idle) {
-            (false, true) => _ = self.idle.insert(id),
-            (true, false) => _ = self.idle.remove(&id),
-            _ => {}
+    fn mark_idle(&mut self, id: u32) {
+        if self.entry(id).is_some_and(|entry| !std::mem::replace(&mut entry.is_idle, true)) {
+            self.idle.insert(id);
+        }
+    }
+
+    /// Removes the entry from the idle list.
+    #[inline]
+    pub(super) fn mark_used(&mut self, id: u32) {
+        if self.entry(id).is_some_and(|entry| std::mem::take(&mut entry.is_idle)) {
+            self.idle.remove(&id);
         }
     }
 
@@ -391,7 +369,7 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
                 if is_timer(&waiter)
                     && entry.mailbox.iter().all(|rest| rest.waiters().all(is_timer))
                 {
-                    self.set_idle(id, true);
+                    self.mark_idle(id);
                 }
                 self.mark_busy(id);
                 Some((waiter, Some(actor)))
@@ -408,7 +386,7 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
             (None, Some(actor)) => {
                 entry.actor = Some(actor);
                 entry.mailbox = None;
-                self.set_idle(id, true);
+                self.mark_idle(id);
                 None
             }
             (None, None) => {
@@ -418,80 +396,10 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
         }
     }
 
-    /// Deactivates an actor after its current call.
-    pub(crate) fn deactivate(&mut self, id: u32, reason: LeaveReason) {
-        let Some(entry) = self.entry(id) else { return };
-        let previous_reason = entry.deactivation_reason;
-        let is_unused = entry.actor.is_some();
-
-        // A reason that releases the key is never replaced.
-        entry.deactivation_reason =
-            previous_reason.filter(|previous| previous.releases_key()).or(Some(reason));
-        // Dropping the waiters rejects their calls, which then try another node.
-        if reason.releases_key() {
-            entry.mailbox = None;
-        }
-
-        // A pending claim must wake up to see that it has failed.
-        let is_claiming = entry.claim_acks.is_some();
-        self.needs_wakeup |= is_claiming;
-
-        if previous_reason.is_none() {
-            self.deactivating_count += 1;
-            // Otherwise `pass_turn` queues the deactivation when the actor is returned.
-            if is_unused {
-                self.deactivations.push_back(id);
-            }
-        }
-        self.set_idle(id, false);
-    }
-
-    /// Deactivates an actor that another node is waiting for, ahead of other pending deactivations.
-    pub(super) fn deactivate_urgently(&mut self, id: u32) {
-        self.deactivate(id, LeaveReason::Moved);
-        self.prioritize_deactivation(id);
-    }
-
-    /// Moves a deactivation to the front of the queue, the first time that something waits for it.
-    fn prioritize_deactivation(&mut self, id: u32) {
-        let Some(entry) = self.entry(id) else { return };
-        if !entry.is_deactivation_awaited {
-            entry.is_deactivation_awaited = true;
-            self.deactivations.push_front(id);
-        }
-    }
-
-    /// Deactivates the idle actors for which `has_lost_lock` is true.
-    pub(crate) fn deactivate_unlocked(&mut self, has_lost_lock: impl Fn(&O) -> bool) {
-        for id in 0..self.slots.len() as u32 {
-            if self.entry(id).and_then(|entry| entry.actor.as_ref()).is_some_and(&has_lost_lock) {
-                self.deactivate(id, LeaveReason::Moved);
-            }
-        }
-    }
-
     /// Whether, since the last call, the peers were discovered, a pending claim was rejected, the
     /// held shards changed or the table became empty.
     pub(crate) fn take_wakeup(&mut self) -> bool {
         std::mem::take(&mut self.needs_wakeup)
-    }
-
-    pub(crate) fn has_deactivations(&self) -> bool {
-        !self.deactivations.is_empty()
-    }
-
-    /// Takes exclusive access to the next actor to deactivate. Release it by calling
-    /// [`finish`](Self::finish) without the actor.
-    pub(crate) fn next_deactivation(&mut self) -> Option<(u32, O, LeaveReason)> {
-        loop {
-            let id = self.deactivations.pop_front()?;
-            if let Some(entry) = self.entry(id)
-                && let Some(reason) = entry.deactivation_reason
-                && let Some(actor) = entry.actor.take()
-            {
-                return Some((id, actor, reason));
-            }
-        }
     }
 
     pub(crate) fn find(&self, key: &str) -> Option<u32> {
@@ -548,7 +456,7 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
     }
 
     fn remove(&mut self, id: u32) {
-        self.set_idle(id, false);
+        self.mark_used(id);
         let Some(entry) = self.slots.get_mut(id as usize).and_then(Option::take) else { return };
         self.ids.remove(&entry.key);
         self.needs_wakeup |= self.ids.is_empty();

@@ -45,7 +45,8 @@ use crate::serve::served::ServedService;
 /// Returns the state from which the call resumes, or its error.
 #[inline(always)]
 pub(crate) fn run_inline(
-    (served, method_index): (&Arc<ServedService>, u16),
+    served: &Arc<ServedService>,
+    method_index: u16,
     local_node: Option<&Arc<CallingNode>>,
     start: &CallStart,
     payload: &mut dyn CallPayload,

@@ -140,9 +140,9 @@ impl UnadmittedCall {
         let mut cx = Context::new(caller, time_budget, Some(control.clone()), headers);
         let streams = streams.map(|options| {
             let errors = ItemErrors::new(codec, &*values);
-            let method = (&served, method_index);
+
             let input = values.input();
-            LocalStreams::new(options, method, &mut cx, input, errors)
+            LocalStreams::new(options, &served, method_index, &mut cx, input, errors)
         });
 
         let info = served.info().at(method_index);

@@ -260,7 +260,8 @@ impl LocalStreams {
     /// Adds the sink for the handler's items to its context.
     pub(super) fn new(
         options: StreamOptions,
-        (served, method_index): (&Arc<ServedService>, u16),
+        served: &Arc<ServedService>,
+        method_index: u16,
         cx: &mut CallContext,
         input: Option<Arc<dyn InputSlot>>,
         errors: ItemErrors,

@@ -22,8 +22,8 @@ use tokio::time::Instant;
 use self::local::{LocalAttempt, LocalStart};
 use self::remote::{AttemptOptions, RemoteAttempt};
 use crate::call::encoding::NegotiatedEncoding;
-use crate::call::encoding::encoded_args::EncodedArgs;
-use crate::call::error::attempt::{Attempt, Executed, Outcome, Phase};
+use crate::call::encoding::encoded_args::Arguments;
+use crate::call::error::attempt::{Attempt, Ending, Executed, Outcome, Phase};
 use crate::call::outcome::failed::FailedAttempt;
 use crate::call::plan::CallPlan;
 use crate::call::plan::calling_node::CallingNode;
@@ -52,21 +52,21 @@ impl RunningAttempt {
         local_node: Option<&Arc<CallingNode>>,
         plan: &CallPlan,
         node: &NodeRef,
-        (args, payload): (&mut EncodedArgs, &mut dyn CallPayload),
+        args: &mut Arguments<'_>,
         options: AttemptOptions<'_, '_>,
     ) -> Result<Self, String> {
         if let Some(served) = &plan.local
             && local_node.is_none_or(|local_node| node.id == local_node.id())
         {
-            if options.retains_args {
+            if args.is_retained {
                 // The handler consumes the arguments, so other attempts need an encoded copy.
                 let codec = NegotiatedEncoding::initial(plan.types_key).codec();
-                args.encode(payload, codec, options.retains_args)
-                    .discard("only a remote attempt then fails");
+                args.encode(codec).discard("only a remote attempt then fails");
             }
 
             let served = Arc::clone(served);
-            let start = LocalStart::New(args.retained_if_consumed(payload));
+            let payload = &mut *args.payload;
+            let start = LocalStart::New(args.encoded.retained_if_consumed(payload));
             let attempt =
                 LocalAttempt::new(local_node.cloned(), served, plan, options.began, start, payload);
             return Ok(Self::Local(attempt));
@@ -75,7 +75,7 @@ impl RunningAttempt {
         let Some(local_node) = local_node else {
             return Err("the client has no node to send the arguments from".to_owned());
         };
-        let attempt = RemoteAttempt::new(local_node, plan, node, (args, payload), options)?;
+        let attempt = RemoteAttempt::new(local_node, plan, node, args, options)?;
         Ok(Self::Remote(attempt))
     }
 
@@ -110,8 +110,9 @@ impl RunningAttempt {
             Self::Local(attempt) => (Path::Local, attempt.began),
             Self::Remote(attempt) => (attempt.path(), attempt.began),
         };
-        let details = (Phase::Run, Outcome::Cancelled, Executed::Unknown);
-        Attempt::finished(&self.node(), path, began.elapsed(), details)
+        let ending =
+            Ending { phase: Phase::Run, outcome: Outcome::Cancelled, executed: Executed::Unknown };
+        Attempt::finished(&self.node(), path, began.elapsed(), ending)
     }
 
     pub(crate) fn poll(

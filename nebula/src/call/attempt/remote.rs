@@ -30,7 +30,7 @@ use tokio_util::sync::WaitForCancellationFutureOwned;
 use super::AttemptResult;
 use super::request::RemoteRequest;
 use crate::call::encoding::NegotiatedEncoding;
-use crate::call::encoding::encoded_args::EncodedArgs;
+use crate::call::encoding::encoded_args::{Arguments, EncodedArgs};
 use crate::call::error::attempt::Outcome as Cause;
 use crate::call::outcome::counters;
 use crate::call::outcome::failed::{FailedAttempt, FailureContext};
@@ -70,8 +70,7 @@ pub(crate) struct RemoteAttempt {
 /// The options of an attempt.
 pub(crate) struct AttemptOptions<'t, 'w> {
     pub(crate) began: Instant,
-    /// The arguments are needed again, because other attempts may run alongside this attempt.
-    pub(crate) retains_args: bool,
+
     /// Whether the call could go to another node.
     pub(crate) has_alternative: bool,
     /// Shares the deadline extension with other tasks.
@@ -92,11 +91,11 @@ impl RemoteAttempt {
         local_node: &Arc<CallingNode>,
         plan: &CallPlan,
         target: &NodeRef,
-        (args, payload): (&mut EncodedArgs, &mut dyn CallPayload),
+        args: &mut Arguments<'_>,
         options: AttemptOptions<'_, '_>,
     ) -> Result<Box<Self>, String> {
         record_attempt(&target.name);
-        let AttemptOptions { began, retains_args, has_alternative, extension, task } = options;
+        let AttemptOptions { began, has_alternative, extension, task } = options;
 
         // The encoding that earlier calls have negotiated saves a resend.
         let history = plan.history.as_ref().filter(|_| plan.types_key.is_typed());
@@ -139,9 +138,8 @@ impl RemoteAttempt {
             }
         };
         let send_immediately = task.map(|task| (began, task.waker()));
-        let response_future = request
-            .send(plan, (args, payload), retains_args, send_immediately)
-            .inspect_err(release_ticket)?;
+        let response_future =
+            request.send(plan, args, send_immediately).inspect_err(release_ticket)?;
 
         let needs_barrier = plan.policy.is_pinned() && !response_future.is_sent();
         Ok(Box::new(Self {
@@ -149,7 +147,7 @@ impl RemoteAttempt {
             request,
             began,
             resends: 0,
-            args: retains_args.then(|| Box::new(args.clone())),
+            args: args.is_retained.then(|| Box::new(args.encoded.clone())),
             history: plan.history.clone(),
             ticket,
             is_waker_registered: response_future.is_sent(),

@@ -12,14 +12,14 @@ use nebula_util::discard::Discard as _;
 use tokio::time::{Instant, timeout_at};
 
 use crate::call::encoding::NegotiatedEncoding;
-use crate::call::encoding::encoded_args::EncodedArgs;
+use crate::call::encoding::encoded_args::Arguments;
 use crate::call::plan::CallPlan;
 use crate::call::plan::calling_node::{CallingNode, in_runtime};
 use crate::call::plan::proxy::{Dispatch, Outbound};
 use crate::call::reply::NodeRef;
 use crate::call::streams::upload;
 use crate::contract::info::hints::CallHints;
-use crate::contract::payload::values::CallPayload;
+
 use crate::contract::wire_keys::{KEEP_DEADLINE_HEADER, RUN_TIME_HEADER};
 
 /// The parts of a request other than the call's arguments and options.
@@ -57,11 +57,11 @@ impl RemoteRequest {
     pub(super) fn send(
         &mut self,
         plan: &CallPlan,
-        (args, payload): (&mut EncodedArgs, &mut dyn CallPayload),
-        retains_args: bool,
+        args: &mut Arguments<'_>,
+
         send_immediately: Option<(Instant, &Waker)>,
     ) -> Result<ResponseFuture, String> {
-        let (mut request, mut tail) = self.build(plan, (args, payload), retains_args)?;
+        let (mut request, mut tail) = self.build(plan, args)?;
         let mesh = &self.local_node.mesh;
         let mut node = self.target.id;
 
@@ -80,8 +80,10 @@ impl RemoteRequest {
         };
 
         // A request for sample replies runs no method, so it must not consume the caller's stream.
-        let input =
-            payload.input().filter(|_| !matches!(self.encoding, NegotiatedEncoding::Samples(_)));
+        let input = args
+            .payload
+            .input()
+            .filter(|_| !matches!(self.encoding, NegotiatedEncoding::Samples(_)));
         let start =
             |input| upload::start(input, self.encoding.codec(), options, &self.local_node.handle);
         Ok(mesh.open_vectored(node, request, tail, input.map(start)))
@@ -92,11 +94,10 @@ impl RemoteRequest {
     pub(super) fn build(
         &mut self,
         plan: &CallPlan,
-        (args, payload): (&mut EncodedArgs, &mut dyn CallPayload),
-        retains_args: bool,
+        args: &mut Arguments<'_>,
     ) -> Result<(Request, Vec<Bytes>), String> {
         let missing = plan.missing_args(self.key);
-        let encode = || self.encoding.encode((args, payload), missing, retains_args);
+        let encode = || self.encoding.encode(args, missing);
         let (encoding, body) = with_size_limit(self.local_node.mesh.max_body(), encode)?;
         self.encoding = encoding;
 
@@ -119,7 +120,7 @@ impl RemoteRequest {
             request.headers.insert_optional(KEEP_DEADLINE_HEADER, "");
         }
         if let Some(route) = &plan.via.route {
-            route.add_headers(plan, (encoding, self.hints(plan)), &mut request.headers)?;
+            route.add_headers(plan, encoding, self.hints(plan), &mut request.headers)?;
         }
 
         // The run time is not requested if the call's headers are full.

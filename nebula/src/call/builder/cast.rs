@@ -157,7 +157,8 @@ async fn begin(
 
     let (mut start, precheck) = CallStart::now(spec);
     precheck.inspect_err(|error| spec.record_failure(error))?;
-    via::restart_for_cast(&mut start.headers, spec.method.names());
+    let (service, method) = spec.method.names();
+    via::restart_for_cast(&mut start.headers, service, method);
 
     if spec.policy().is_pinned() && spec.client_state.handler_context.is_none() {
         let defaults = spec.defaults().limits;

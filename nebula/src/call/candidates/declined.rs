@@ -63,7 +63,8 @@ impl Candidates {
     pub(crate) fn have_others_declined(
         &self,
         last: &NodeRef,
-        (local_node, plan): (Option<&CallingNode>, &CallPlan),
+        local_node: Option<&CallingNode>,
+        plan: &CallPlan,
         repick: Option<&RepeatedPick>,
         log: &AttemptLog,
     ) -> bool {

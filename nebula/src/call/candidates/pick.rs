@@ -81,6 +81,15 @@ fn one_shot_snapshot(choices: Vec<PickCandidate>) -> Nodes {
     Nodes::with_fallback(listed, unlisted)
 }
 
+/// What becomes of earlier choices that got no attempt, because they did not answer a ping.
+#[derive(Clone, Copy, Eq, PartialEq)]
+pub(crate) enum UnusedPicks {
+    /// The closure gets them again.
+    Offer,
+    /// The closure gets them again only if no untried node remains.
+    Skip,
+}
+
 impl Candidates {
     /// Runs the pick closure of a multicast call. It sees all candidates, because hiding one would
     /// lower the majority threshold.
@@ -143,17 +152,14 @@ impl Candidates {
 
     /// Runs the closure in `repick` again. Returns `None`, and leaves the plan's targets as they
     /// were, if there is no such closure or it picks no node.
-    ///
-    /// An earlier choice is *unused* if it got no attempt, because it did not answer a ping. Unused
-    /// nodes are offered again, unless `skips_unused` is set and untried nodes remain.
     pub(crate) fn pick_again(
         local_node: &CallingNode,
         plan: &mut CallPlan,
         repick: &mut Option<Box<RepeatedPick>>,
-        skips_unused: bool,
+        unused: UnusedPicks,
     ) -> Option<Self> {
         let mut pick = repick.take()?;
-        if !(skips_unused && pick.has_untried) {
+        if unused == UnusedPicks::Offer || !pick.has_untried {
             let unused = std::mem::take(&mut pick.unused);
             pick.tried.retain(|node| !unused.contains(node));
         }

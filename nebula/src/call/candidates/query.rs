@@ -118,7 +118,7 @@ impl ProviderQuery<'_> {
         // if the view lists no provider.
         let is_cacheable =
             plan.version.is_none() && !matches!(plan.targets, TargetFilter::Picked(_));
-        let cached = is_cacheable.then(|| local_node.providers.with((view, key), find_all, choose));
+        let cached = is_cacheable.then(|| local_node.providers.with(view, key, find_all, choose));
         let nodes = cached.flatten().unwrap_or_else(|| self.find(view).nodes.into());
 
         let TargetFilter::Among(replicas) = &plan.targets else { return nodes };
@@ -411,7 +411,7 @@ mod tests {
     #[test]
     fn node_is_eligible_when_one_of_its_signatures_matches() {
         let error = |served: &[u8]| {
-            signature_mismatch(|key| key == [1; 8], served.iter().map(|it| [*it; 8]))
+            signature_mismatch(|key| key == [1; 8], served.iter().map(|byte| [*byte; 8]))
         };
         assert_eq!(error(&[]), None);
         assert!(error(&[2]).unwrap().contains("serves only signature 0202"));

@@ -7,7 +7,7 @@ use crate::call::builder::Call;
 use crate::call::candidates::add_join_attempts;
 use crate::call::candidates::query::ProviderQuery;
 use crate::call::error::candidate_report::CandidateReport;
-use crate::call::multicast::targets::Targets;
+use crate::call::multicast::targets::{Search, Targets};
 use crate::call::plan::calling_node::in_runtime;
 use crate::call::plan::proxy::ProxyCall;
 use crate::call::plan::spec::CallSpec;
@@ -109,7 +109,8 @@ impl CallSpec<'_> {
             None if self.method.names().0.ends_with("@*") => {
                 let ProviderQuery { local_node, plan } = query;
                 let proxy = plan.via.fallback(local_node, &local_node.mesh.view());
-                let found = proxy.and_then(|it| it.known_targets(ProxyCall { local_node, plan }));
+                let found =
+                    proxy.and_then(|proxy| proxy.known_targets(ProxyCall { local_node, plan }));
                 found.unwrap_or_default().nodes.to_vec()
             }
             None => query.find(&query.local_node.mesh.view()).nodes,
@@ -121,7 +122,8 @@ impl CallSpec<'_> {
         let call = self.node().zip(self.inspect(|query, _| query.plan.clone()));
         let find = async move {
             let Some((local_node, mut plan)) = call else { return Vec::new() };
-            let targets = Targets::find(&local_node, &mut plan, FanoutKind::All, None, true).await;
+            let targets =
+                Targets::find(&local_node, &mut plan, FanoutKind::All, None, Search::Wait).await;
             targets.coverage.missing.to_vec()
         };
         in_runtime(self.node(), find).boxed()
@@ -166,7 +168,7 @@ impl CallSpec<'_> {
         // Match signatures as for a typed call, even if the call is made by name.
         plan.key = self.method.key();
         let declared = local_node.current_topology();
-        let topology = declared.as_deref().map(|it| &*it.topology);
+        let topology = declared.as_deref().map(|declared| &*declared.topology);
         Some(inspect(ProviderQuery { local_node, plan: &plan }, topology))
     }
 }
@@ -181,7 +183,7 @@ fn with_absent_members(query: ProviderQuery<'_>, topology: Option<&Topology>) ->
     }
     let selector = plan.targets.selector().cloned().unwrap_or_else(Selector::any);
     let service = plan.method.names().0;
-    let roster = local_node.roster(service, &query.find(&view).nodes, (&selector, topology));
+    let roster = local_node.roster(service, &query.find(&view).nodes, &selector, topology);
     roster.members.iter().fold(report, |report, member| match member.state {
         MemberState::Lost | MemberState::Absent => {
             report.node(&member.name, member.state.description())

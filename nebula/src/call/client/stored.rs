@@ -159,7 +159,8 @@ pub struct ConcurrencyLimits {
 }
 
 impl ConcurrencyLimits {
-    fn from_contract((service, method): MethodContract) -> Self {
+    fn from_contract(contract: MethodContract) -> Self {
+        let (service, method) = contract;
         Self { method: method.concurrency(), service: service.concurrency() }
     }
 
@@ -169,7 +170,8 @@ impl ConcurrencyLimits {
     }
 }
 
-fn declared_timeout((service, method): MethodContract) -> Option<Duration> {
+fn declared_timeout(contract: MethodContract) -> Option<Duration> {
+    let (service, method) = contract;
     method.default_timeout().or(service.default_timeout())
 }
 

@@ -8,6 +8,14 @@ use nebula_codec::vectored::VectoredBody;
 use crate::contract::payload::codec::CallCodec;
 use crate::contract::payload::values::CallPayload;
 
+/// The arguments of a call, as one attempt gets them.
+pub(crate) struct Arguments<'a> {
+    pub(crate) payload: &'a mut dyn CallPayload,
+    pub(crate) encoded: &'a mut EncodedArgs,
+    /// Whether `encoded` must keep a copy, because other attempts may run alongside this one.
+    pub(crate) is_retained: bool,
+}
+
 #[derive(Clone, Default)]
 pub(crate) struct EncodedArgs {
     /// A copy for later attempts, including a local attempt after an earlier handler has consumed
@@ -19,7 +27,7 @@ pub(crate) struct EncodedArgs {
     error: Option<String>,
 }
 
-impl EncodedArgs {
+impl Arguments<'_> {
     /// Encodes the arguments with `codec`, falling back to CBOR if `codec` cannot represent them.
     /// Keeps a copy if they are needed again, since a local handler may consume the payload's
     /// arguments.
@@ -28,31 +36,28 @@ impl EncodedArgs {
     ///
     /// Returns an error message if the arguments cannot be sent.
     #[inline]
-    pub(crate) fn encode(
-        &mut self,
-        payload: &mut dyn CallPayload,
-        codec: CallCodec,
-        retains_args: bool,
-    ) -> Result<(CallCodec, VectoredBody), String> {
-        if let Some(copy) =
-            self.retained.iter().chain(self.previous.as_deref()).find(|it| it.0 == codec)
-        {
+    pub(crate) fn encode(&mut self, codec: CallCodec) -> Result<(CallCodec, VectoredBody), String> {
+        let Self { payload, encoded, is_retained } = self;
+        let mut copies = encoded.retained.iter().chain(encoded.previous.as_deref());
+        if let Some(copy) = copies.find(|(copy_codec, _)| *copy_codec == codec) {
             return Ok(copy.clone());
         }
 
         // A failure is remembered, so that later attempts do not encode again.
-        let written = self.error.take().map_or_else(|| self.write(payload, codec), Err);
+        let written = encoded.error.take().map_or_else(|| encoded.write(*payload, codec), Err);
         let args = written.map_err(|error| {
-            let error = self.error.insert(error);
+            let error = encoded.error.insert(error);
             format!("cannot encode the arguments: {error}; fix their `Serialize` impl")
         })?;
 
-        if retains_args {
-            self.previous = self.retained.replace(args.clone()).map(Box::new);
+        if *is_retained {
+            encoded.previous = encoded.retained.replace(args.clone()).map(Box::new);
         }
         Ok(args)
     }
+}
 
+impl EncodedArgs {
     pub(crate) fn retained_bytes(&self) -> usize {
         let Some((_, body)) = &self.retained else { return 0 };
         body.first.len() + body.tail.iter().map(Bytes::len).sum::<usize>()
@@ -106,9 +111,12 @@ mod tests {
 
     #[test]
     fn arguments_are_encoded_again_when_another_codec_is_requested() {
-        let (mut args, mut payload) = (EncodedArgs::default(), CallValues::<Next>::new((), ()));
+        let mut encoded = EncodedArgs::default();
+        let mut payload = CallValues::<Next>::new((), ());
+        let mut args =
+            Arguments { payload: &mut payload, encoded: &mut encoded, is_retained: true };
         for codec in [CallCodec::Cbor, CallCodec::Postcard, CallCodec::Cbor] {
-            let (written, _) = args.encode(&mut payload, codec, true).unwrap();
+            let (written, _) = args.encode(codec).unwrap();
             assert_eq!(written, codec);
         }
     }

@@ -22,7 +22,7 @@ use nebula_codec::dropped_fields;
 use nebula_codec::vectored::VectoredBody;
 use nebula_util::probing;
 
-use self::encoded_args::EncodedArgs;
+use self::encoded_args::Arguments;
 use crate::contract::info::MethodInfo;
 use crate::contract::payload::args::omit_trailing_args;
 use crate::contract::payload::codec::{CBOR, CallCodec};
@@ -65,7 +65,7 @@ impl NegotiatedEncoding {
 
     /// Returns the request body and its encoding. Arguments that cannot be encoded positionally are
     /// encoded with field names. `unknown_arg_count` is the number of trailing arguments unknown to
-    /// the node. With `retains_args`, `args` keeps a copy of the encoded arguments for a resend.
+    /// the node.
     ///
     /// # Errors
     ///
@@ -73,24 +73,23 @@ impl NegotiatedEncoding {
     #[inline]
     pub(super) fn encode(
         self,
-        (args, payload): (&mut EncodedArgs, &mut dyn CallPayload),
+        args: &mut Arguments<'_>,
         unknown_arg_count: usize,
-        retains_args: bool,
     ) -> Result<(Self, VectoredBody), String> {
         match self {
             Self::Samples(_) => {
                 // A request for samples has no body. The arguments are encoded anyway, because an
                 // attempt of a multicast call has no other access to them later.
-                if retains_args {
-                    args.encode(payload, self.codec(), true)?;
+                if args.is_retained {
+                    args.encode(self.codec())?;
                 }
                 Ok((self, VectoredBody::default()))
             }
             Self::FieldNames(_) if unknown_arg_count > 0 => {
-                self.encode_without_trailing_args((args, payload), unknown_arg_count, retains_args)
+                self.encode_without_trailing_args(args, unknown_arg_count)
             }
             _ => {
-                let (codec, body) = args.encode(payload, self.codec(), retains_args)?;
+                let (codec, body) = args.encode(self.codec())?;
                 Ok((self.for_body(codec), body))
             }
         }
@@ -101,11 +100,10 @@ impl NegotiatedEncoding {
     #[cold]
     fn encode_without_trailing_args(
         self,
-        (args, payload): (&mut EncodedArgs, &mut dyn CallPayload),
+        args: &mut Arguments<'_>,
         unknown_arg_count: usize,
-        retains_args: bool,
     ) -> Result<(Self, VectoredBody), String> {
-        let (_, all) = args.encode(payload, CallCodec::Cbor, retains_args)?;
+        let (_, all) = args.encode(CallCodec::Cbor)?;
         let all = all.join();
         Ok(match omit_trailing_args(unknown_arg_count, &all) {
             Some(shorter) => (self, shorter.into()),

@@ -60,7 +60,8 @@ impl SignatureChanges {
         &self,
         mesh: &Mesh,
         ours: &MethodInfo,
-        (node, theirs): (NodeId, SignatureKey),
+        node: NodeId,
+        theirs: SignatureKey,
         remaining: Duration,
     ) {
         if !self.is_due(ours, theirs) {
@@ -72,7 +73,7 @@ impl SignatureChanges {
         let deadline = now + MAX_WAIT.min(remaining / 2);
 
         // Without a description, the error still has both hashes.
-        if let Some(described) = describe(mesh, ours, (node, theirs), deadline).await {
+        if let Some(described) = describe(mesh, ours, node, theirs, deadline).await {
             let mut text = explain(ours, &described);
             text.truncate(text.floor_char_boundary(MAX_EXPLANATION_BYTES));
             self.insert(pair(ours, theirs), Explanation::Known(text.as_str().into()));
@@ -97,7 +98,8 @@ fn pair(ours: &MethodInfo, theirs: SignatureKey) -> SignaturePair {
 async fn describe(
     mesh: &Mesh,
     ours: &MethodInfo,
-    (node, theirs): (NodeId, SignatureKey),
+    node: NodeId,
+    theirs: SignatureKey,
     deadline: Instant,
 ) -> Option<MethodDescription> {
     let request =

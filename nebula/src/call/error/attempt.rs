@@ -35,14 +35,17 @@ pub struct Attempt {
     pub executed: Executed,
 }
 
+/// How an attempt has ended.
+pub(crate) struct Ending {
+    pub(crate) phase: Phase,
+    pub(crate) outcome: Outcome,
+    pub(crate) executed: Executed,
+}
+
 impl Attempt {
     /// Creates a finished attempt on `node`.
-    pub(crate) fn finished(
-        node: &NodeRef,
-        path: Path,
-        elapsed: Duration,
-        (phase, outcome, executed): (Phase, Outcome, Executed),
-    ) -> Self {
+    pub(crate) fn finished(node: &NodeRef, path: Path, elapsed: Duration, ending: Ending) -> Self {
+        let Ending { phase, outcome, executed } = ending;
         let name = Arc::clone(&node.name);
         Self { node: node.known_id(), name, path, phase, elapsed, outcome, executed }
     }

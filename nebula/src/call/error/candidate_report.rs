@@ -345,7 +345,7 @@ impl NodeReasons {
     fn write(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut nodes = Vec::from_iter(self.displayed());
         nodes.sort_by_key(|(name, reason)| {
-            *reason != "eligible" && !self.providers.iter().any(|it| **it == **name)
+            *reason != "eligible" && !self.providers.iter().any(|provider| **provider == **name)
         });
         let nodes = nodes.iter().map(|(name, reason)| format!("{} ({})", Safe(name), Safe(reason)));
         f.write_str(&abridged(nodes, self.total(), MAX_NAMES_IN_MESSAGE))?;

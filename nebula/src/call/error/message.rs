@@ -136,7 +136,8 @@ impl<E> CallError<E> {
                 format!("{node} has an incompatible reply type, and the method {executed}: {why}")
             }
             (Self::Incompatible { ours, theirs, .. }, _) => {
-                let change = details.signature_change.as_ref().map(|it| format!(": {}", Safe(it)));
+                let change =
+                    details.signature_change.as_ref().map(|change| format!(": {}", Safe(change)));
                 format!(
                     "{node} serves a different signature (local {ours}, remote {theirs}), and the \
                      method {executed}{}; build both sides from the same contract",

@@ -80,14 +80,14 @@ impl ClientMetrics {
     /// Registers the histogram of a call, labelled with its service and method if allowed.
     fn register(&self, call: &FinishedCall<'_>) -> Histogram {
         let is_named = self.methods.write().add_method(call);
-        let names = if is_named { (call.service(), call.method()) } else { ("", "") };
+        let (service, method) = if is_named { (call.service(), call.method()) } else { ("", "") };
         // This calls into the recorder, so no lock may be held, even if the histogram turns out to
         // be registered already.
-        let series = DurationSeries::register(names, call);
+        let series = DurationSeries::register(service, method, call);
         let seconds = series.seconds.clone();
         let mut methods = self.methods.write();
         let method_series = if is_named {
-            methods.named.entry(names.0.into()).or_default().entry(names.1.into()).or_default()
+            methods.named.entry(service.into()).or_default().entry(method.into()).or_default()
         } else {
             &mut methods.unnamed
         };
@@ -140,7 +140,7 @@ impl Interceptor for ClientMetrics {
 }
 
 impl DurationSeries {
-    fn register((service, method): (&str, &str), call: &FinishedCall<'_>) -> Self {
+    fn register(service: &str, method: &str, call: &FinishedCall<'_>) -> Self {
         let kind = call.kind();
         let outcome = call.outcome();
         let seconds = histogram!(

@@ -12,6 +12,7 @@ use super::prepared::Request;
 use super::targets::Targets;
 use crate::call::candidates::Candidates;
 use crate::call::plan::HedgeDelay;
+use crate::call::plan::proxy::Launch;
 use crate::call::routing::route::Route;
 
 /// A measured hedging delay is at most this fraction of the timeout, so that the spares can reply in time.
@@ -67,9 +68,8 @@ impl FanoutCall {
 
         let nodes = Arc::clone(&self.targets.nodes);
         for index in spares.order.by_ref().take(needed.saturating_sub(timely_attempts)) {
-            let restarts_timeout = false;
             let started =
-                spares.request.start(&self.targets, (index, &nodes[index]), restarts_timeout);
+                spares.request.start(&self.targets, index, &nodes[index], Launch::Together);
             self.in_flight.add(index, started);
         }
 

@@ -31,7 +31,7 @@ use super::{AttemptReply, split_headers};
 use crate::call::attempt::RunningAttempt;
 use crate::call::attempt::remote::shared::{SentCopy, SharedRequest};
 use crate::call::error::CallError;
-use crate::call::error::attempt::{Attempt, Executed, Outcome, Phase};
+use crate::call::error::attempt::{Attempt, Ending, Executed, Outcome, Phase};
 use crate::call::error::attempt_log::AttemptLog;
 use crate::call::quorum::fanout::TargetResult;
 use crate::call::reply::NodeRef;
@@ -234,7 +234,7 @@ impl InFlight {
             else {
                 continue;
             };
-            match shared.finish_encoded((&self.nodes[index], copy), &result) {
+            match shared.finish_encoded(&self.nodes[index], copy, &result) {
                 Ok((body, at)) => {
                     let elapsed = at.saturating_duration_since(self.started);
                     let (is_idempotent, new_payload) = (self.is_idempotent, *new_payload);
@@ -279,7 +279,7 @@ impl InFlight {
         };
 
         let mut payload = self.spare_payload.take().unwrap_or_else(new_payload);
-        match shared.finish((&self.nodes[index], copy), &mut result, &mut *payload) {
+        match shared.finish(&self.nodes[index], copy, &mut result, &mut *payload) {
             Ok(at) => self.push_result(index, Ok((payload, result.response.headers)), at),
             Err(copy) => self.continue_as_attempt(index, copy, result),
         }
@@ -300,10 +300,10 @@ impl InFlight {
     ) -> Option<TargetAttempt> {
         let (shared, new_payload) = self.shared.as_ref()?;
         let extension = DeadlineExtension::default();
-        let attempt = shared.resume((&self.nodes[index], copy), result, extension.clone());
-        let attempt = (RunningAttempt::Remote(attempt), extension);
+        let attempt = shared.resume(&self.nodes[index], copy, result, extension.clone());
+        let attempt = RunningAttempt::Remote(attempt);
         let plan = Arc::clone(&shared.plan);
-        Some(TargetAttempt::new(attempt, plan, &shared.args, new_payload()))
+        Some(TargetAttempt::new(attempt, extension, plan, &shared.args, new_payload()))
     }
 
     /// Collects the results that have arrived, and expires the targets whose deadlines have passed.
@@ -383,8 +383,8 @@ impl InFlight {
     pub(super) fn unanswered_log(&self, target: &NodeRef, outcome: Outcome) -> AttemptLog {
         let is_local = target.known_id().zip(self.local_id).is_none_or(|(id, local)| id == local);
         let path = if is_local { Path::Local } else { Path::Direct };
-        let details = (Phase::Run, outcome, Executed::Unknown);
-        let attempt = Attempt::finished(target, path, self.started.elapsed(), details);
+        let ending = Ending { phase: Phase::Run, outcome, executed: Executed::Unknown };
+        let attempt = Attempt::finished(target, path, self.started.elapsed(), ending);
         AttemptLog::from(attempt).with_idempotence(self.is_idempotent)
     }
 }

@@ -17,18 +17,18 @@ use super::FanoutCall;
 use super::hedging::Spares;
 use super::record::CallRecord;
 use super::target_attempt::{NewPayload, StartedAttempt, TargetAttempt};
-use super::targets::Targets;
+use super::targets::{Search, Targets};
 use crate::call::attempt::RunningAttempt;
 use crate::call::attempt::remote::AttemptOptions;
 use crate::call::attempt::remote::shared::SharedRequest;
-use crate::call::encoding::encoded_args::EncodedArgs;
+use crate::call::encoding::encoded_args::{Arguments, EncodedArgs};
 use crate::call::error::CallError;
 use crate::call::error::attempt_log::AttemptLog;
 use crate::call::method::CalledMethod;
 use crate::call::plan::CallPlan;
 use crate::call::plan::calling_node::CallingNode;
 use crate::call::plan::observe::{CallObservers, in_span, observe_call};
-use crate::call::plan::proxy::ProxyRoute;
+use crate::call::plan::proxy::{Launch, ProxyRoute};
 use crate::call::plan::spec::CallSpec;
 use crate::call::plan::start::{CallStart, DeadlineMargin};
 use crate::call::plan::state::ClientBackend;
@@ -90,8 +90,8 @@ impl PreparedCall {
                 ClientBackend::Node { local_node, local } => {
                     plan.local = spec.method.find_in(local).map(|(served, _)| served.into_arc());
                     let pick = spec.take_pick();
-                    let may_wait = precheck.is_ok();
-                    let mut targets = Targets::find(local_node, plan, kind, pick, may_wait).await;
+                    let search = if precheck.is_ok() { Search::Wait } else { Search::Now };
+                    let mut targets = Targets::find(local_node, plan, kind, pick, search).await;
                     if matches!(kind, FanoutKind::All) {
                         targets.call_witnesses(&mut plan.headers);
                     }
@@ -106,7 +106,7 @@ impl PreparedCall {
             }
 
             let mut call = FanoutCall::new(spec.method.clone(), targets, spec.node(), plan.started);
-            call.stragglers = spec.stragglers(matches!(kind, FanoutKind::Quorum(_)));
+            call.stragglers = spec.stragglers(kind);
             call.straggler_budget = spec.rare_options().find_map(|rare| rare.straggler_budget);
             call.record = Some(record);
             let request = precheck.map(|()| Request {
@@ -209,8 +209,7 @@ impl FanoutCall {
         for (index, node) in Arc::clone(&self.targets.nodes).iter().enumerate() {
             let has_sent_copy = self.in_flight.send_copy(index);
             if !has_sent_copy && (!is_hedged || self.targets.is_absent(node)) {
-                let restarts_timeout = false;
-                let started = self.start_on(index, node, restarts_timeout);
+                let started = self.start_on(index, node, Launch::Together);
                 self.in_flight.add(index, started);
             }
         }
@@ -224,13 +223,12 @@ impl FanoutCall {
         }
     }
 
-    /// Starts the attempt of the target `index` on `node`. With `restarts_timeout`, the call's timeout
-    /// is measured from now.
+    /// Starts the attempt of the target `index` on `node`.
     pub(super) fn start_on(
         &mut self,
         index: usize,
         node: &NodeRef,
-        restarts_timeout: bool,
+        launch: Launch,
     ) -> StartedAttempt {
         if self.targets.is_absent(node) {
             let problem = format!("{node} is not up, or does not accept calls to this method");
@@ -240,7 +238,7 @@ impl FanoutCall {
         // There is one request for all targets, or one per target.
         let at = index.min(self.requests.len() - 1);
         let request = self.requests[at].as_mut().map_err(|error| error.clone())?;
-        request.start(&self.targets, (index, node), restarts_timeout)
+        request.start(&self.targets, index, node, launch)
     }
 
     /// Like [`start_on`](Self::start_on), for a target of a rolling call that was looked up again.
@@ -255,8 +253,7 @@ impl FanoutCall {
         // The new route applies only to this target, so the shared plan is restored afterwards.
         let shared_plan = Arc::clone(&request.plan);
         Arc::make_mut(&mut request.plan).via.route = Some(route);
-        let restarts_timeout = true;
-        let started = request.start(&self.targets, (index, node), restarts_timeout);
+        let started = request.start(&self.targets, index, node, Launch::Rolling);
         request.plan = shared_plan;
         started
     }
@@ -267,23 +264,24 @@ impl Request {
     /// request of its own.
     fn share(&mut self, targets: &Targets) -> Option<(SharedRequest, NewPayload)> {
         let local_node = self.local_node.as_ref().filter(|_| targets.routes.is_empty())?;
-        let values = (&mut self.args, &mut *self.payload);
-        let shared = SharedRequest::new(local_node, &self.plan, &targets.nodes, values)?;
+        let payload = &mut *self.payload;
+        let mut args = Arguments { payload, encoded: &mut self.args, is_retained: true };
+        let shared = SharedRequest::new(local_node, &self.plan, &targets.nodes, &mut args)?;
         Some((shared, self.new_reply_payload))
     }
 
-    /// Creates the attempt of the target `index` on `node`. Only a rolling call sets
-    /// `restarts_timeout`, which gives the target the whole timeout from now.
+    /// Creates the attempt of the target `index` on `node`.
     pub(super) fn start(
         &mut self,
         targets: &Targets,
-        (index, node): (usize, &NodeRef),
-        restarts_timeout: bool,
+        index: usize,
+        node: &NodeRef,
+        launch: Launch,
     ) -> StartedAttempt {
         let Self { local_node, plan, margin, payload, args, new_reply_payload } = self;
         let began = Instant::now();
         if let Some(route) = &plan.via.route {
-            route.check(plan, node, restarts_timeout)?;
+            route.check(plan, node, launch)?;
         }
 
         // The plan is copied only for a target that has its own route or timeout.
@@ -291,7 +289,7 @@ impl Request {
         if let Some(route) = targets.routes.get(index) {
             Arc::make_mut(&mut plan).via.route = Some(Arc::clone(route));
         }
-        if restarts_timeout {
+        if launch == Launch::Rolling {
             let CallPlan { time_budget, started, .. } = Arc::make_mut(&mut plan);
             let deadline = began + time_budget.deadline().saturating_duration_since(*started);
             let full = DeadlineBudget::new(deadline, time_budget.room(), time_budget.extensions());
@@ -310,16 +308,16 @@ impl Request {
         // An unresponsive node remains a target, so the call does not fail over.
         let options = AttemptOptions {
             began,
-            retains_args: true,
+
             has_alternative: false,
             extension: Some(extension.clone()),
             task: None,
         };
-        let values = (&mut *args, &mut **payload);
-        let attempt = RunningAttempt::start(local_node.as_ref(), &plan, node, values, options)
+        let mut args = Arguments { payload: &mut **payload, encoded: args, is_retained: true };
+        let attempt = RunningAttempt::start(local_node.as_ref(), &plan, node, &mut args, options)
             .map_err(|reason| {
-                CallError::Protocol(plan.unsent_log(local_node.as_deref(), reason))
-            })?;
-        Ok(TargetAttempt::new((attempt, extension), plan, args, new_reply_payload()))
+            CallError::Protocol(plan.unsent_log(local_node.as_deref(), reason))
+        })?;
+        Ok(TargetAttempt::new(attempt, extension, plan, args.encoded, new_reply_payload()))
     }
 }

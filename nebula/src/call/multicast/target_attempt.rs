@@ -34,7 +34,8 @@ pub(super) type StartedAttempt = Result<TargetAttempt, CallError>;
 
 impl TargetAttempt {
     pub(super) fn new(
-        (attempt, extension): (RunningAttempt, DeadlineExtension),
+        attempt: RunningAttempt,
+        extension: DeadlineExtension,
         plan: Arc<CallPlan>,
         args: &EncodedArgs,
         payload: Box<dyn CallPayload>,

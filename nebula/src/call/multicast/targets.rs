@@ -62,6 +62,14 @@ pub(crate) struct Targets {
     pub(crate) why: Option<CandidateReport>,
 }
 
+/// Whether the search for targets may wait for a provider to appear.
+#[derive(Clone, Copy, Eq, PartialEq)]
+pub(crate) enum Search {
+    Wait,
+    /// For a call that has already failed, and needs its targets only to report the error for each.
+    Now,
+}
+
 impl Targets {
     /// Targets that are all the nodes that should exist.
     pub(super) fn exactly(nodes: Arc<[NodeRef]>) -> Self {
@@ -81,15 +89,12 @@ impl Targets {
     }
 
     /// Finds the targets. If there are none, `why` has the reason.
-    ///
-    /// `may_wait` is false for a call that has already failed, and needs its targets only to report
-    /// the error for each.
     pub(crate) async fn find(
         local_node: &CallingNode,
         plan: &mut CallPlan,
         kind: FanoutKind,
         pick: Option<NodePicker<'_>>,
-        may_wait: bool,
+        search: Search,
     ) -> Self {
         if let Some(proxy) = plan.via.exclusive(local_node) {
             let found = match Candidates::check(local_node, plan) {
@@ -113,7 +118,7 @@ impl Targets {
         loop {
             let revision = local_node.live.revision();
             let was_synced = local_node.live.has_synced(&local_node.mesh);
-            let found = if may_wait {
+            let found = if search == Search::Wait {
                 Candidates::find(local_node, plan).await
             } else {
                 Candidates::find_now(local_node, plan)
@@ -126,7 +131,8 @@ impl Targets {
             };
 
             let targets = Self::new(local_node, plan, kind, &candidates.nodes);
-            let until = targets.wait_until(local_node, plan, kind).filter(|_| may_wait);
+            let until =
+                targets.wait_until(local_node, plan, kind).filter(|_| search == Search::Wait);
             if !was_synced && local_node.live.has_synced(&local_node.mesh) {
                 // The join has completed meanwhile, so the candidates may be from a partial view.
                 continue;

@@ -93,7 +93,7 @@ async fn late(call: &mut FanoutCall) -> Vec<usize> {
         .in_flight
         .results
         .drain(..)
-        .filter(|it| matches!(it.result, Err(CallError::Deadline(_))));
+        .filter(|entry| matches!(entry.result, Err(CallError::Deadline(_))));
     late.map(|came| came.index).collect()
 }
 

@@ -59,7 +59,8 @@ impl CallHeaders {
 pub(crate) fn merge(
     client: Option<&CallHeaders>,
     call: Option<&CallHeaders>,
-    (inherited, listed_keys): (&Headers, &[String]),
+    inherited: &Headers,
+    listed_keys: &[String],
 ) -> (Headers, Option<String>) {
     let mut error = client.and_then(CallHeaders::error).or_else(|| call?.error());
     let mut merged = client.map(|client| client.headers.clone()).unwrap_or_default();

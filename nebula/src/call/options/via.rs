@@ -21,7 +21,7 @@ use crate::contract::wire_keys::{CASTS_HEADER, VIA_HEADER};
 const MAX_RESTARTS_PER_METHOD: usize = 2;
 
 /// Starts a new list of visited clusters for a cast to this method, unless the cast is in a loop.
-pub(crate) fn restart_for_cast(headers: &mut Headers, (service, method): (&str, &str)) {
+pub(crate) fn restart_for_cast(headers: &mut Headers, service: &str, method: &str) {
     let Some(via) = headers.get(VIA_HEADER).map(str::to_owned) else { return };
 
     // A loop calls one method under the names of several clusters.
@@ -49,7 +49,7 @@ mod tests {
     /// Whether a handler that was called through a bridge casts with a new list.
     fn restarts(headers: &mut Headers, names: (&str, &str)) -> bool {
         headers.insert(VIA_HEADER, "eu").unwrap();
-        restart_for_cast(headers, names);
+        restart_for_cast(headers, names.0, names.1);
         headers.get(VIA_HEADER).is_none()
     }
 
@@ -73,7 +73,7 @@ mod tests {
     #[test]
     fn cast_that_has_crossed_no_bridge_gets_no_header() {
         let mut headers = Headers::new();
-        restart_for_cast(&mut headers, ("Pages", "purge"));
+        restart_for_cast(&mut headers, "Pages", "purge");
         assert!(headers.is_empty());
     }
 }

@@ -8,7 +8,7 @@ use macula::rpc::{self, DeadlineBudget, RpcError};
 use macula::trust::access::Denial;
 
 use crate::call::error::CallError;
-use crate::call::error::attempt::{Attempt, Executed, Outcome, Phase};
+use crate::call::error::attempt::{Attempt, Ending, Executed, Outcome, Phase};
 use crate::call::error::attempt_log::AttemptLog;
 use crate::call::error::candidate_report::CandidateReport;
 use crate::call::method::CalledMethod;
@@ -69,8 +69,8 @@ impl FailedAttempt {
         };
 
         let (outcome, error) = classify(failure, context);
-        let details = (phase, outcome, executed);
-        let attempt = Attempt::finished(&context.node, context.path, context.elapsed, details);
+        let ending = Ending { phase, outcome, executed };
+        let attempt = Attempt::finished(&context.node, context.path, context.elapsed, ending);
         Box::new(Self { attempt, time_budget: context.time_budget, retry, error })
     }
 

@@ -42,7 +42,8 @@ impl CallRecorder<'_> {
     pub(crate) fn replied(
         self,
         node: &NodeRef,
-        (elapsed, at): (Duration, Instant),
+        elapsed: Duration,
+        at: Instant,
         mut error: Option<&mut dyn CallPayload>,
     ) {
         let outcome = if error.is_some() { WorkOutcome::Error } else { WorkOutcome::Succeeded };

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::call::error::CallError;
-use crate::call::error::attempt::{Attempt, Executed, Outcome, Phase};
+use crate::call::error::attempt::{Attempt, Ending, Executed, Outcome, Phase};
 use crate::call::error::attempt_log::AttemptLog;
 use crate::call::error::candidate_report::CandidateReport;
 use crate::call::plan::CallPlan;
@@ -51,8 +51,12 @@ impl NoCandidates {
                 CallError::NoProvider(report.with_attempts(&log))
             }
             Self::Incompatible(node, theirs) => {
-                let details = (Phase::Resolve, Outcome::Incompatible, Executed::No);
-                log.push(Attempt::finished(&node, Path::Direct, Duration::ZERO, details));
+                let ending = Ending {
+                    phase: Phase::Resolve,
+                    outcome: Outcome::Incompatible,
+                    executed: Executed::No,
+                };
+                log.push(Attempt::finished(&node, Path::Direct, Duration::ZERO, ending));
                 let ours = SignatureKey::from_bytes(plan.key.unwrap_or_default());
                 CallError::Incompatible { ours, theirs, log }
             }

@@ -284,7 +284,8 @@ fn begin_span(
         return Span::none();
     }
 
-    let span = span(kind, names);
+    let (service, method) = names;
+    let span = span(kind, service, method);
     // A header that the caller has set holds the ids of this span itself, unless the call continues
     // the trace of an outside client. It is sent unchanged if it is malformed, or if there is no
     // OpenTelemetry layer to choose other ids.
@@ -320,7 +321,7 @@ fn begin_span(
     span
 }
 
-fn span(kind: &str, (service, method): (&str, &str)) -> Span {
+fn span(kind: &str, service: &str, method: &str) -> Span {
     let qualified = qualified_method(service, method);
     tracing::span!(
         target: TARGET,

@@ -163,7 +163,8 @@ pub(crate) trait ProxyRoute: Debug + Send + Sync {
     fn add_headers(
         &self,
         _: &CallPlan,
-        _: (NegotiatedEncoding, CallHints),
+        _: NegotiatedEncoding,
+        _: CallHints,
         _: &mut Headers,
     ) -> Result<(), String> {
         Ok(())
@@ -190,7 +191,7 @@ pub(crate) trait ProxyRoute: Debug + Send + Sync {
     }
 
     /// Rejects an attempt on a gap, or on a provider that must be relocated first.
-    fn check(&self, _: &CallPlan, _: &NodeRef, _is_rolling: bool) -> Result<(), CallError> {
+    fn check(&self, _: &CallPlan, _: &NodeRef, _: Launch) -> Result<(), CallError> {
         Ok(())
     }
 
@@ -233,6 +234,15 @@ pub(crate) struct ProxiedProvider {
     pub(crate) types: Option<[u8; 8]>,
     /// `None` if the provider has stopped answering the proxy.
     pub(crate) round_trip: Option<Duration>,
+}
+
+/// When the attempts of a multicast call start.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum Launch {
+    /// With the call, whose timeout they share.
+    Together,
+    /// Each in its turn, with the whole timeout from then on.
+    Rolling,
 }
 
 /// A target of a rolling call, where it is now.

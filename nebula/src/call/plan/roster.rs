@@ -99,8 +99,8 @@ impl CallRoster {
         }
 
         let ours = plan.topology.as_deref();
-        let criteria = (selector, ours);
-        let roster = Self::new(local_node, plan.method.names(), criteria, providers, revision);
+        let (service, method) = plan.method.names();
+        let roster = Self::new(local_node, service, method, selector, ours, providers, revision);
         let roster = Arc::new(roster);
 
         if let Some(cache) = cache {
@@ -130,22 +130,33 @@ impl CallRoster {
     /// Returns the roster of a service with these providers, and starts to fetch what it lacks.
     pub(crate) fn for_service(
         local_node: &CallingNode,
-        (service, selector): (&str, &Selector),
+        service: &str,
+        selector: &Selector,
         providers: &Arc<[NodeRef]>,
         revision: u64,
     ) -> Self {
         let ours = local_node.current_topology();
-        let criteria = (Some(selector), ours.as_deref());
+
         let no_method = "";
-        Self::new(local_node, (service, no_method), criteria, providers, revision)
+        Self::new(
+            local_node,
+            service,
+            no_method,
+            Some(selector),
+            ours.as_deref(),
+            providers,
+            revision,
+        )
     }
 
     /// `ours` is this node's topology. `revision` is that of the cluster, read before the other
     /// inputs.
     fn new(
         local_node: &CallingNode,
-        method @ (service, _): (&str, &str),
-        (call_selector, ours): (Option<&Selector>, Option<&DeclaredTopology>),
+        service: &str,
+        method: &str,
+        call_selector: Option<&Selector>,
+        ours: Option<&DeclaredTopology>,
         providers: &Arc<[NodeRef]>,
         revision: u64,
     ) -> Self {
@@ -156,11 +167,11 @@ impl CallRoster {
         let departures_since =
             (!is_internal_service(service)).then(|| live.request_departures(mesh)).flatten();
         let TopologyComparison { topology, mismatch, fetching_since } =
-            compare_topologies(local_node, service, (&selector, ours), providers);
-        let nodes = local_node.roster(service, providers, (&selector, topology.as_deref()));
+            compare_topologies(local_node, service, &selector, ours, providers);
+        let nodes = local_node.roster(service, providers, &selector, topology.as_deref());
 
         Self {
-            absences: Arc::new(Absences::new(method, &nodes, topology.is_some())),
+            absences: Arc::new(Absences::new((service, method), &nodes, topology.is_some())),
             nodes,
             topology,
             mismatch,
@@ -211,7 +222,8 @@ impl CallingNode {
         &self,
         service: &str,
         providers: &[NodeRef],
-        (selector, topology): (&Selector, Option<&Topology>),
+        selector: &Selector,
+        topology: Option<&Topology>,
     ) -> Roster {
         let known = &self.live.known_nodes(&self.mesh, service);
         Roster::new(RosterInput { providers, selector, topology, known })
@@ -228,7 +240,7 @@ pub(crate) async fn settled_roster(
     loop {
         let revision = local_node.live.revision();
         let providers = providers_of(local_node, service, selector).into();
-        let roster = CallRoster::for_service(local_node, (service, selector), &providers, revision);
+        let roster = CallRoster::for_service(local_node, service, selector, &providers, revision);
         if !roster.wait_to_settle(local_node, limit).await {
             return roster;
         }
@@ -271,7 +283,8 @@ struct TopologyComparison {
 fn compare_topologies(
     local_node: &CallingNode,
     service: &str,
-    (selector, ours): (&Selector, Option<&DeclaredTopology>),
+    selector: &Selector,
+    ours: Option<&DeclaredTopology>,
     providers: &[NodeRef],
 ) -> TopologyComparison {
     let CallingNode { mesh, live, handle, .. } = local_node;

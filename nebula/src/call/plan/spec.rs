@@ -16,6 +16,7 @@ use crate::call::options::{Options, RareOptions};
 use crate::call::outcome::statistics::CallRecorder;
 use crate::call::plan::calling_node::CallingNode;
 use crate::call::plan::state::{ClientState, MethodDefaults};
+use crate::call::quorum::fanout::FanoutKind;
 use crate::cluster::{Selector, VersionRequirement};
 use crate::contract::context::current_service;
 use crate::contract::info::policy::Policy;
@@ -137,7 +138,8 @@ impl<'a> CallSpec<'a> {
     }
 
     /// Returns whether stragglers are cancelled or run to completion once the result is decided.
-    pub(crate) fn stragglers(&self, is_quorum: bool) -> Stragglers {
+    pub(crate) fn stragglers(&self, kind: FanoutKind) -> Stragglers {
+        let is_quorum = matches!(kind, FanoutKind::Quorum(_));
         let explicit = self.rare_options().find_map(|rare| rare.stragglers);
         let (service, method) = self.method.contract().unzip();
         let attributes = method.and_then(MethodInfo::stragglers);

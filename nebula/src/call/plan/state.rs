@@ -102,7 +102,7 @@ impl ClientState {
             }
         }
 
-        headers::merge(self.options.headers(), call.headers(), (outer, listed_keys))
+        headers::merge(self.options.headers(), call.headers(), outer, listed_keys)
     }
 
     /// The defaults of the method, for options that a call does not set.

@@ -19,7 +19,7 @@ use tokio::time::{Instant, Sleep, sleep, timeout_at};
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
 use crate::call::routing::candidate::{Candidate, Providers};
-use crate::call::routing::race::{InFlight, Race, State, Step};
+use crate::call::routing::race::{Attempts, InFlight, Race, State, Step};
 use crate::call::routing::route::Route;
 use crate::contract::info::sticky_key::StickyKey;
 use crate::contract::wire_keys::EXCLUSIVE_METADATA;
@@ -119,16 +119,17 @@ impl Racer {
     }
 
     /// Resolves with the next [step](Race::step). Poll the attempts first.
-    ///
-    /// The `bool` in `attempts` is whether the arguments can be resent, which a rival needs.
     #[inline]
     pub(crate) fn poll(
         &mut self,
-        (mesh, deadline): (&Mesh, Instant),
-        (route, providers): (&mut Route, &impl Providers),
-        attempts @ (in_flight, _): (InFlight, bool),
+        mesh: &Mesh,
+        deadline: Instant,
+        route: &mut Route,
+        providers: &impl Providers,
+        attempts: Attempts,
         cx: &mut Context<'_>,
     ) -> Poll<Step> {
+        let in_flight = attempts.in_flight;
         if in_flight == InFlight::Duplicated && self.race.cancels_rival(route, providers, deadline)
         {
             return Poll::Ready(Step::CancelRival);
@@ -148,7 +149,7 @@ impl Racer {
 
             let (_, wait) = self.wait.get_or_insert_with(|| {
                 let mesh = mesh.clone();
-                (state, begin_wait(&self.race, (mesh, deadline), (route, providers), in_flight))
+                (state, begin_wait(&self.race, mesh, deadline, route, providers, in_flight))
             });
             let winner = ready!(wait.poll_unpin(cx));
             self.race_mut().on_waited(route, providers, in_flight, winner);
@@ -160,8 +161,10 @@ impl Racer {
 #[cold]
 fn begin_wait(
     race: &Race,
-    (mesh, deadline): (Mesh, Instant),
-    (route, providers): (&mut Route, &impl Providers),
+    mesh: Mesh,
+    deadline: Instant,
+    route: &mut Route,
+    providers: &impl Providers,
     in_flight: InFlight,
 ) -> BoxFuture<'static, Option<usize>> {
     match race.state() {

@@ -54,14 +54,15 @@ impl ProviderCache {
     #[inline]
     pub(crate) fn with<T>(
         &self,
-        (view, key): (&View, ProviderKey),
+        view: &View,
+        key: ProviderKey,
         find: impl FnOnce() -> Vec<NodeRef>,
         choose: impl FnOnce(&ProviderList) -> T,
     ) -> Option<T> {
         let source = view.provider_list(key.method)?;
         Some(match self.0.load().get(&key).filter(|list| Arc::ptr_eq(&list.source, source)) {
             Some(list) => choose(list),
-            None => choose(&self.insert((view, key), source, find())),
+            None => choose(&self.insert(view, key, source, find())),
         })
     }
 
@@ -70,7 +71,8 @@ impl ProviderCache {
     #[cold]
     fn insert(
         &self,
-        (view, key): (&View, ProviderKey),
+        view: &View,
+        key: ProviderKey,
         source: &Arc<[Provider]>,
         nodes: Vec<NodeRef>,
     ) -> Arc<ProviderList> {
@@ -161,7 +163,7 @@ mod tests {
     fn list_is_kept_until_a_provider_changes() {
         let cache = ProviderCache::default();
         let lookup = |view: &View, key, found: u8| {
-            cache.with((view, key), || vec![node(found)], |list| list.nodes[0].clone())
+            cache.with(view, key, || vec![node(found)], |list| list.nodes[0].clone())
         };
 
         let view = View::of([serving(1, &[1]), serving(2, &[2])]);
@@ -193,6 +195,6 @@ mod tests {
             }
             assert!(list.by_selector.lock().len() <= MAX_SELECTORS);
         };
-        cache.with((&view, key(1)), || vec![node(1), node(2)], check).unwrap();
+        cache.with(&view, key(1), || vec![node(1), node(2)], check).unwrap();
     }
 }

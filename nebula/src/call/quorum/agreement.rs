@@ -258,8 +258,9 @@ mod tests {
         for (code, required) in (0..4_usize.pow(5)).flat_map(|code| (1..=5).map(move |n| (code, n)))
         {
             let results = [0, 1, 2, 3, 4].map(|at| (code >> (2 * at)) & 3);
-            let largest_group =
-                |seen: &[usize]| (0..3).map(|it| seen.iter().filter(|v| **v == it).count()).max();
+            let largest_group = |seen: &[usize]| {
+                (0..3).map(|value| seen.iter().filter(|v| **v == value).count()).max()
+            };
             let mut machine =
                 AgreementMachine::<_, Infallible>::new((1..=5).map(node).collect(), required);
             for (at, value) in results.into_iter().enumerate() {

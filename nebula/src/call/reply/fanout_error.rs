@@ -187,7 +187,8 @@ pub(crate) fn write_mismatch(
 
 /// Shows replies without their values.
 pub(crate) fn without_values<T, E: fmt::Debug>(replies: &Replies<T, E>) -> impl fmt::Debug {
-    let results = || replies.iter().map(|it| (&*it.node.name, it.result.as_ref().map(|_| ())));
+    let results =
+        || replies.iter().map(|entry| (&*entry.node.name, entry.result.as_ref().map(|_| ())));
     fmt::from_fn(move |f| f.debug_map().entries(results()).finish())
 }
 

@@ -16,7 +16,7 @@ use tokio::sync::Notify;
 
 use super::{Entry, NodeRef, Votes};
 use crate::call::error::CallError;
-use crate::call::error::attempt::{Attempt, Executed, Outcome, Phase};
+use crate::call::error::attempt::{Attempt, Ending, Executed, Outcome, Phase};
 use crate::call::error::attempt_log::AttemptLog;
 use crate::cluster::logic::snapshot::Path;
 use crate::contract::payload::codec::CallCodec;
@@ -47,8 +47,12 @@ impl EncodedReply {
             let mut payload = new_payload();
             let decoded = CallCodec::Postcard.read_reply(&body.into(), &mut *payload);
             let result = decoded.map(|()| payload).map_err(|why| {
-                let details = (Phase::Reply, Outcome::Malformed(why.into()), Executed::Yes);
-                let attempt = Attempt::finished(&node, Path::Direct, elapsed, details);
+                let ending = Ending {
+                    phase: Phase::Reply,
+                    outcome: Outcome::Malformed(why.into()),
+                    executed: Executed::Yes,
+                };
+                let attempt = Attempt::finished(&node, Path::Direct, elapsed, ending);
                 CallError::Protocol(AttemptLog::from(attempt).with_idempotence(is_idempotent))
             });
             Entry { node, result, elapsed }

@@ -52,6 +52,14 @@ pub(crate) enum InFlight {
     },
 }
 
+/// What a driver tells the race about its attempts.
+#[derive(Clone, Copy)]
+pub(crate) struct Attempts {
+    pub(crate) in_flight: InFlight,
+    /// Whether the arguments can be resent, without which a stalled attempt gets no rival.
+    pub(crate) can_be_resent: bool,
+}
+
 impl InFlight {
     /// Summarizes the attempts, oldest first.
     #[inline]
@@ -211,15 +219,15 @@ impl Race {
         };
     }
 
-    /// Follows the attempts in flight, and returns the driver's next step, if it has one. A stalled
-    /// attempt gets a rival only if the arguments `can_be_resent`.
+    /// Follows the attempts in flight, and returns the driver's next step, if it has one.
     #[inline]
     pub(crate) fn step(
         &mut self,
         route: &mut Route,
         providers: &impl Providers,
-        (in_flight, can_be_resent): (InFlight, bool),
+        attempts: Attempts,
     ) -> Option<Step> {
+        let Attempts { in_flight, can_be_resent } = attempts;
         let has_two_stalled = matches!(in_flight, InFlight::Stalled { has_second: true, .. });
         let may_race = can_be_resent && route.failover.may_race(1 + u32::from(has_two_stalled));
         let has_just_started = std::mem::take(&mut self.has_just_started);
@@ -431,7 +439,8 @@ impl Race {
         route: &mut Route,
         providers: &impl Providers,
         in_flight: InFlight,
-        (failed, elapsed): (RetryInfo, Duration),
+        failed: RetryInfo,
+        elapsed: Duration,
         deadline: Instant,
     ) -> RetryDecision {
         self.has_transient_failure |= failed.may_retry_node || failed.overload_delay.is_some();
@@ -452,7 +461,7 @@ impl Race {
         }
         let decision = if may_repeat && Self::rivals(route, providers, in_flight).is_empty() {
             // Unresponsive candidates do not delay the next round, but stay in case they recover.
-            route.decide(providers, (failed, elapsed), deadline, false)
+            route.decide(providers, failed, elapsed, deadline, false)
         } else {
             route
                 .after_failure(providers, failed, elapsed, deadline, in_flight.is_healthy())

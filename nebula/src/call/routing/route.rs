@@ -253,7 +253,7 @@ impl Route {
             return None;
         }
 
-        let decision = self.decide(providers, (failed, elapsed), deadline, has_next);
+        let decision = self.decide(providers, failed, elapsed, deadline, has_next);
         (decision != RetryDecision::GiveUp || !has_other_attempt).then_some(decision)
     }
 
@@ -261,7 +261,8 @@ impl Route {
     pub(super) fn decide(
         &mut self,
         providers: &impl Providers,
-        (failed, elapsed): (RetryInfo, Duration),
+        failed: RetryInfo,
+        elapsed: Duration,
         deadline: Instant,
         has_next: bool,
     ) -> RetryDecision {

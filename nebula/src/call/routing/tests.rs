@@ -134,7 +134,11 @@ impl Caller {
     }
 
     fn with(&self, health: Health) -> Vec<usize> {
-        self.assessed().iter().filter(|it| it.health == health).map(|it| it.index).collect()
+        self.assessed()
+            .iter()
+            .filter(|candidate| candidate.health == health)
+            .map(|candidate| candidate.index)
+            .collect()
     }
 
     fn route(&self) -> Route {
@@ -199,7 +203,10 @@ fn slow_dial_is_raced_neither_by_a_canary_nor_by_an_ejected_node() {
     caller.eject(3, Lost);
     let mut route = caller.route();
     assert_eq!(route.next(&caller), Some(0));
-    assert_eq!(Vec::from_iter(route.dial_alternatives().iter().map(|it| it.index)), [1]);
+    assert_eq!(
+        Vec::from_iter(route.dial_alternatives().iter().map(|candidate| candidate.index)),
+        [1]
+    );
     route.switch_to(1);
     assert_eq!(Vec::from_iter(std::iter::from_fn(|| route.next(&caller))), [1, 0, 3, 2]);
 }
@@ -318,7 +325,8 @@ fn load_is_own_calls_plus_the_last_report_until_it_expires() {
     caller.router.set_report(&caller.id(0), caller.now, Some(report));
     caller.end(0, ticket, Succeeded);
     caller.router.set_report(&caller.id(1), caller.now, None);
-    let loads = |caller: &Caller| Vec::from_iter(caller.assessed().iter().map(|it| it.load));
+    let loads =
+        |caller: &Caller| Vec::from_iter(caller.assessed().iter().map(|candidate| candidate.load));
     assert_eq!(loads(&caller), [11, 300], "without a report, the load of the node counts");
     caller.now += 2 * SECOND;
     assert_eq!(loads(&caller), [1, 300]);

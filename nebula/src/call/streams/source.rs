@@ -177,7 +177,7 @@ impl<F: ItemFormat> ReplyStream<F> {
         cx: &mut Context<'_>,
     ) -> Poll<Result<Option<DecodedItem<F>>, Box<Failure>>> {
         // Checked first, because a slow reader always finds an item.
-        if self.cancellation.as_mut().is_some_and(|it| it.poll_unpin(cx).is_ready()) {
+        if self.cancellation.as_mut().is_some_and(|token| token.poll_unpin(cx).is_ready()) {
             return Poll::Ready(Err(Box::new(Failure::Cancelled(Phase::Run, Executed::Yes))));
         }
         match &mut self.source {
@@ -252,7 +252,11 @@ impl<F: ItemFormat> Stream for ReplyStream<F> {
             }
             Ok(Some(Err(reason))) => Some(self.origin.fail(Failure::Undecodable(reason))),
             Ok(None) => {
-                if self.origin.tracked.as_ref().is_some_and(|it| it.outcome != Outcome::MethodError)
+                if self
+                    .origin
+                    .tracked
+                    .as_ref()
+                    .is_some_and(|tracked| tracked.outcome != Outcome::MethodError)
                 {
                     self.origin.set_outcome(Outcome::Succeeded);
                 }

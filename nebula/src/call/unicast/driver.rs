@@ -33,6 +33,7 @@ use crate::call::attempt::RunningAttempt;
 use crate::call::attempt::local::{LocalAttempt, LocalStart};
 use crate::call::attempt::remote::AttemptOptions;
 use crate::call::candidates::{Candidates, NoCandidates, cancelled};
+use crate::call::encoding::encoded_args::Arguments;
 use crate::call::encoding::encoded_args::{EncodedArgs, has_args, is_input_taken};
 use crate::call::error::CallError;
 use crate::call::error::attempt_log::AttemptLog;
@@ -42,7 +43,7 @@ use crate::call::outcome::failed::FailedAttempt;
 use crate::call::plan::CallPlan;
 use crate::call::plan::calling_node::{CallingNode, enter, in_runtime};
 use crate::call::providers::peers::Racer;
-use crate::call::routing::race::{InFlight, State, Step};
+use crate::call::routing::race::{Attempts, InFlight, State, Step};
 use crate::call::routing::route::Route;
 use crate::contract::payload::streams::input::InputSlot;
 use crate::contract::payload::values::CallPayload;
@@ -180,8 +181,7 @@ impl CallDriver {
             };
 
             if std::mem::take(&mut self.awaits_earlier_replies) {
-                let needs_replies = true;
-                self.wait_for_turn(needs_replies).await?;
+                self.wait_for_turn(Ticket::poll_oldest).await?;
             }
             if let Some(backoff) = backoff {
                 let token = self.plan.cancellation.clone();
@@ -206,7 +206,7 @@ impl CallDriver {
             {
                 let CallingNode { mesh, signature_changes, .. } = &*local_node;
                 let remaining = self.plan.remaining();
-                signature_changes.fetch(mesh, ours, (node.id, *theirs), remaining).boxed().await;
+                signature_changes.fetch(mesh, ours, node.id, *theirs, remaining).boxed().await;
             }
 
             let found =
@@ -282,7 +282,7 @@ impl CallDriver {
                 Some(Ok(())) => Some(self.succeed(payload)),
                 Some(Err(error)) => self.handle_failure(*error, payload),
                 None => match ready!(self.poll_race(payload, cx)) {
-                    // Calls to an actor must stay in order, so this call first waits for its turn.
+                    // Pinned calls must stay in order, so this call first waits for its turn.
                     Step::Start { index, .. } if self.would_overtake(index, cx) => {
                         self.awaits_earlier_replies = true;
                         Some(NextStep::NewRound(None))
@@ -380,9 +380,9 @@ impl CallDriver {
         }
 
         let deadline = plan.time_budget.deadline();
-        let attempts = (in_flight, may_add_rival);
+        let attempts = Attempts { in_flight, can_be_resent: may_add_rival };
         let _entered = racer.needs_runtime(in_flight).then(|| enter(Some(local_node)));
-        let step = racer.poll((&local_node.mesh, deadline), (route, &providers), attempts, cx);
+        let step = racer.poll(&local_node.mesh, deadline, route, &providers, attempts, cx);
 
         // A pending lookup is dropped unless the race still wants a refresh. Any other step beside
         // a stalled attempt starts its rival, which counts as a retry.
@@ -460,7 +460,13 @@ impl CallDriver {
             // A reply that matches `failover_if` counts as a failure, unless every other member has
             // declined too.
             if let Some(predicate) = &plan.failover_if
-                && !candidates.have_others_declined(&attempt.node(), call, repick.as_deref(), log)
+                && !candidates.have_others_declined(
+                    &attempt.node(),
+                    local_node.as_deref(),
+                    plan,
+                    repick.as_deref(),
+                    log,
+                )
                 && predicate.discard_if_declined(payload)
             {
                 let entry = attempt.cancelled_entry();
@@ -516,15 +522,15 @@ impl CallDriver {
             || self.repick.as_ref().is_some_and(|pick| pick.has_untried);
         // A local handler consumes the arguments, which a hedge, a rival or the failover after a
         // declined reply would still need.
-        let retains_args = plan.hedge.is_some() || plan.failover_if.is_some() || running.is_some();
+        let is_retained = plan.hedge.is_some() || plan.failover_if.is_some() || running.is_some();
+        let mut args = Arguments { payload, encoded: args, is_retained };
         let options = AttemptOptions {
             began,
-            retains_args,
             has_alternative: has_choice && !route.failover.has_lost_node(),
             extension: None,
             task: Some(task),
         };
-        let attempt = RunningAttempt::start(Some(local_node), plan, node, (args, payload), options)
+        let attempt = RunningAttempt::start(Some(local_node), plan, node, &mut args, options)
             .map_err(|reason| NotStarted::Unsent(plan.unsent_log(Some(local_node), reason)))?;
 
         match running {

@@ -273,7 +273,7 @@ fn begin<'a>(
                     cold_path();
                     LocalStart::New(None)
                 }
-                _ => match run_inline((&served, method_index), local_node, &start, payload, cx) {
+                _ => match run_inline(&served, method_index, local_node, &start, payload, cx) {
                     Ok(headers) => {
                         report_reply(spec, &start, headers, payload, Some((&served, method_index)));
                         return ControlFlow::Break(Ok(()));
@@ -283,8 +283,15 @@ fn begin<'a>(
                 },
             };
 
-            let method = (served.into_arc(), method_index);
-            ControlFlow::Continue(continue_local(spec, start, method, local_start, payload))
+            let served = served.into_arc();
+            ControlFlow::Continue(continue_local(
+                spec,
+                start,
+                served,
+                method_index,
+                local_start,
+                payload,
+            ))
         }
         CallDispatch::Cluster { local_node, local } => {
             let mut plan = CallPlan::new(spec, start, spec.types_key(payload));
@@ -312,7 +319,8 @@ fn begin<'a>(
 fn continue_local<'a>(
     spec: &mut CallSpec<'a>,
     start: CallStart,
-    (served, method_index): (Arc<ServedService>, u16),
+    served: Arc<ServedService>,
+    method_index: u16,
     mut local_start: LocalStart,
     payload: &mut dyn CallPayload,
 ) -> UnicastState<'a> {

@@ -34,7 +34,7 @@ impl Locations {
     }
 
     pub(crate) fn get(&self, lookup: &Lookup) -> Option<Arc<Located>> {
-        self.entries.lock().get(lookup)?.get()?.clone().ok().filter(|it| it.is_fresh())
+        self.entries.lock().get(lookup)?.get()?.clone().ok().filter(|located| located.is_fresh())
     }
 
     /// If the task that runs `look_up` is cancelled, the next one that waits runs its own.
@@ -45,7 +45,8 @@ impl Locations {
     ) -> LookupResult {
         let entry = {
             let mut entries = self.entries.lock();
-            let entry = entries.get(lookup).filter(|it| is_usable(it)).cloned().unwrap_or_default();
+            let entry =
+                entries.get(lookup).filter(|entry| is_usable(entry)).cloned().unwrap_or_default();
             entries.insert(lookup.clone(), Arc::clone(&entry));
             entry
         };
@@ -53,20 +54,24 @@ impl Locations {
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.entries.lock().iter().next().is_none()
+        self.entries.lock().is_empty()
     }
 
     /// Call every second. Evicts expired entries, and returns the nodes that calls choose among.
     pub(crate) fn expire(&self) -> BTreeSet<NodeId> {
         let mut entries = self.entries.lock();
         let found = entries.iter().filter_map(|(_, entry)| entry.get()?.as_ref().ok());
-        let choices = found.filter(|it| it.nodes.len() > 1).flat_map(|it| it.nodes.iter());
+        let choices = found
+            .filter(|located| located.nodes.len() > 1)
+            .flat_map(|located| located.nodes.iter());
         let choices = choices.map(|node| node.id).collect();
-        entries.retain(|_, it| is_usable(it) && (it.initialized() || Arc::strong_count(it) > 1));
+        entries.retain(|_, entry| {
+            is_usable(entry) && (entry.initialized() || Arc::strong_count(entry) > 1)
+        });
         choices
     }
 }
 
 fn is_usable(entry: &OnceCell<LookupResult>) -> bool {
-    entry.get().is_none_or(|result| result.as_ref().is_ok_and(|it| it.is_fresh()))
+    entry.get().is_none_or(|result| result.as_ref().is_ok_and(|located| located.is_fresh()))
 }

@@ -30,7 +30,8 @@ pub(crate) fn run(bytes: &[u8]) {
             topology: None,
             optional: Default::default(),
         };
-        let is_named = filter.names().is_none_or(|it| it.iter().any(|it| it.starts_with("till-7")));
+        let is_named =
+            filter.names().is_none_or(|names| names.iter().any(|name| name.starts_with("till-7")));
         assert!(!filter.matches(&record) || is_named, "the index by name would miss a match");
     }
     drop(postcard::from_bytes::<ChangesRequest>(bytes));
@@ -43,15 +44,18 @@ pub(crate) fn run(bytes: &[u8]) {
         let mut merged = listing();
         merged.merge(decoded);
         merged.remove_duplicates();
-        assert!(merged.nodes.is_sorted_by_key(|it| &it.name));
-        let ids = BTreeSet::from_iter(merged.nodes.iter().map(|it| it.id));
+        assert!(merged.nodes.is_sorted_by_key(|node| &node.name));
+        let ids = BTreeSet::from_iter(merged.nodes.iter().map(|node| node.id));
         assert_eq!(ids.len(), merged.nodes.len(), "a node is listed twice");
     }
 }
 
 fn round_trip<T: DeserializeOwned + PartialEq + Serialize>(value: &T) -> Vec<u8> {
     let bytes = postcard::to_vec(value).unwrap_or_default();
-    assert!(postcard::from_bytes::<T>(&bytes).is_ok_and(|it| it == *value), "round trip failed");
+    assert!(
+        postcard::from_bytes::<T>(&bytes).is_ok_and(|read| read == *value),
+        "round trip failed"
+    );
     bytes
 }
 

@@ -39,7 +39,7 @@ pub(crate) async fn list_leaves(mesh: &Mesh, lookup: &Lookup) -> Listing {
 /// failures may be correlated.
 async fn ping(mesh: &Mesh, lookup: &Lookup, mut listing: Listing) -> Listing {
     if lookup.pings {
-        let responsive = listing.nodes.iter().filter(|node| node.round_trip.is_some());
+        let responsive = listing.nodes.iter().filter(|node| node.is_responsive());
         let pinged = Vec::from_iter(responsive.take(MAX_PINGED).map(|node| node.id));
         let alive = Box::pin(mesh.answering(&pinged, PING_TIMEOUT)).await;
         for node in listing.nodes.iter_mut().filter(|node| !alive.contains(&node.id)) {

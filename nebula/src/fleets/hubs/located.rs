@@ -9,7 +9,7 @@ use macula::fleet::{Address, Batches, NodeClock, Recipient};
 use macula::identity::NodeId;
 use tokio::time::Instant;
 
-use super::protocol::{Filter, Listing, Lookup, NodeKind};
+use super::protocol::{Filter, Listed, Listing, Lookup, NodeKind};
 use crate::cluster::Selector;
 use crate::cluster::logic::snapshot::NodeRef;
 
@@ -46,26 +46,16 @@ pub(crate) struct Location {
 
 impl Located {
     pub(crate) fn new(lookup: &Lookup, mut listing: Listing) -> Self {
-        let mut nodes = Vec::with_capacity(listing.nodes.len());
-        let mut locations: Box<[_]> =
-            Box::from_iter(std::mem::take(&mut listing.nodes).into_iter().map(|it| {
-                let name = Arc::<str>::from(it.name);
-                nodes.push(NodeRef { id: it.id, name: Arc::clone(&name) });
-                let recipient =
-                    Recipient { node: it.id, name, hub: it.hub, clock: NodeClock::new(it.clock) };
-                Location {
-                    recipient,
-                    signature: it.signature,
-                    types: it.types,
-                    round_trip: it.round_trip,
-                }
-            }));
-        locations.sort_unstable_by_key(|it| it.recipient.node);
+        let listed = std::mem::take(&mut listing.nodes).into_iter();
+        let mut locations: Box<[_]> = listed.map(Location::new).collect();
+        let nodes: Arc<[_]> = locations.iter().map(Location::node).collect();
+        locations.sort_unstable_by_key(|location| location.recipient.node);
+
         let is_settled = || {
-            listing.missing.iter().all(|it| !listing.reasons.contains_key(it))
-                && locations.iter().all(|it| it.round_trip.is_some())
+            listing.missing.iter().all(|name| !listing.reasons.contains_key(name))
+                && locations.iter().all(|location| location.round_trip.is_some())
         };
-        let is_exhausted = lookup.filter.is_exhausted_by(nodes.iter().map(|it| &*it.name));
+        let is_exhausted = lookup.filter.is_exhausted_by(nodes.iter().map(|node| &*node.name));
         let ttl = match lookup.kind {
             _ if nodes.is_empty() || lookup.pings => Duration::ZERO,
             // A member that joins may have what the others lack.
@@ -73,16 +63,18 @@ impl Located {
             NodeKind::Members if is_settled() => MEMBERS_TTL,
             _ => TTL,
         };
+
         let (service, method) =
-            lookup.method.clone().map(|it| (it.service, it.name)).unwrap_or_default();
+            lookup.method.clone().map(|method| (method.service, method.name)).unwrap_or_default();
         let selector = match &lookup.filter {
             Filter::Selector(selector) if *selector != Selector::any() => selector.to_string(),
             _ => String::new(),
         };
+
         listing.hubs.clear();
         Self {
             may_match_more: lookup.kind == NodeKind::Leaves && !is_exhausted,
-            nodes: nodes.into(),
+            nodes,
             locations,
             summary: listing,
             address: Address { service, method, selector },
@@ -93,7 +85,8 @@ impl Located {
     }
 
     pub(crate) fn get(&self, node: &NodeId) -> Option<&Location> {
-        self.locations.get(self.locations.binary_search_by_key(node, |it| it.recipient.node).ok()?)
+        let index = self.locations.binary_search_by_key(node, |location| location.recipient.node);
+        self.locations.get(index.ok()?)
     }
 
     /// Makes the next call look its nodes up again.
@@ -107,10 +100,21 @@ impl Located {
 }
 
 impl Location {
+    fn new(listed: Listed) -> Self {
+        let Listed { id, name, hub, clock, signature, types, round_trip, .. } = listed;
+        let recipient =
+            Recipient { node: id, name: name.into(), hub, clock: NodeClock::new(clock) };
+        Self { recipient, signature, types, round_trip }
+    }
+
+    fn node(&self) -> NodeRef {
+        NodeRef { id: self.recipient.node, name: Arc::clone(&self.recipient.name) }
+    }
+
     /// Whether the node's hub has left or is unresponsive. A leaf cannot tell.
     pub(crate) fn has_lost_hub(&self, mesh: &Mesh) -> bool {
         let hub = &self.recipient.hub;
         !mesh.is_via_hub()
-            && (mesh.peer(hub).suspect || mesh.with_view(|it| it.node(hub).is_none()))
+            && (mesh.peer(hub).suspect || mesh.with_view(|view| view.node(hub).is_none()))
     }
 }

@@ -51,14 +51,22 @@ pub(crate) enum LookupError {
     Selector,
 }
 
-/// With `needs_all`, waits for every hub.
+/// The hubs for whose answers a lookup waits.
+#[derive(Clone, Copy, Eq, PartialEq)]
+pub(crate) enum Awaited {
+    AllHubs,
+    /// Once there is a candidate, the other hubs have a grace period.
+    FirstCandidate,
+}
+
 pub(crate) async fn look_up(
     mesh: &Mesh,
     roster: &HubRoster,
     lookup: &Lookup,
-    needs_all: bool,
+    awaited: Awaited,
     deadline: Instant,
 ) -> Result<Listing, LookupError> {
+    let needs_all = awaited == Awaited::AllHubs;
     let body = Bytes::from(postcard::to_vec(lookup).map_err(|_| LookupError::Selector)?);
     let deadline = deadline.min(Instant::now() + MAX_LOOKUP_TIME);
     let mut listing = if mesh.is_via_hub() {
@@ -89,6 +97,7 @@ pub(crate) async fn look_up(
         ask_hubs(&mut listing, ask, grace, deadline).await;
         listing
     };
+
     let superseded = listing.remove_duplicates();
     if needs_all && !superseded.is_empty() {
         listing.nodes.extend(Box::pin(ping_namesakes(mesh, lookup, &superseded, deadline)).await);
@@ -105,13 +114,14 @@ fn grace_period(
     unanswered: &BTreeMap<NodeId, String>,
     deadline: Instant,
 ) -> Option<Duration> {
-    let candidates = || listing.nodes.iter().filter(|node| node.round_trip.is_some());
-    candidates().next()?;
+    if !listing.has_responsive_node() {
+        return None;
+    }
 
     let healthy_hubs = || unanswered.keys().map(|hub| mesh.peer(hub)).filter(|hub| !hub.suspect);
     let may_choose_another = lookup.awaits_slow_hubs
         && healthy_hubs().next().is_some()
-        && !lookup.filter.is_exhausted_by(candidates().map(|node| &*node.name));
+        && !listing.exhausts(&lookup.filter);
     if may_choose_another {
         return Some(SLOW_HUB_GRACE_PERIOD);
     }
@@ -140,11 +150,12 @@ async fn ping_namesakes(
         let lookup = Lookup { filter: Filter::Node(leaf), pings: true, ..lookup.clone() };
         let body = postcard::to_vec(&lookup).ok()?.into();
         let answer = timeout_at(deadline, ask(mesh, hub, &lookup, &body, deadline)).await;
-        let leaf = answer.ok()?.ok()?.nodes.pop().filter(|it| it.round_trip.is_some())?;
+        let leaf = answer.ok()?.ok()?.nodes.pop().filter(Listed::is_responsive)?;
         Some(Listed { idle_time: Duration::ZERO, ..leaf })
     };
-    let responsive = leaves.iter().filter(|it| it.round_trip.is_some());
-    let targets = Vec::from_iter(responsive.take(MAX_PINGED_NAMESAKES).map(|it| (it.hub, it.id)));
+
+    let responsive = leaves.iter().filter(|leaf| leaf.is_responsive()).take(MAX_PINGED_NAMESAKES);
+    let targets = Vec::from_iter(responsive.map(|leaf| (leaf.hub, leaf.id)));
     join_all(targets.into_iter().map(ping)).await.into_iter().flatten().collect()
 }
 
@@ -160,6 +171,7 @@ pub(crate) async fn ask_hubs<F: Future<Output = Result<Listing, RpcError>>>(
     let ask_hub = |hub: NodeId| ask(hub).map(move |answer| (hub, answer));
     let asked = unanswered.clone();
     let mut answers = FuturesUnordered::from_iter(asked.keys().copied().map(ask_hub));
+
     let mut until = deadline;
     while let Ok(Some((id, answer))) = timeout_at(until, answers.next()).await {
         let hub = unanswered.remove(&id).unwrap_or_default();
@@ -178,6 +190,8 @@ pub(crate) async fn ask_hubs<F: Future<Output = Result<Listing, RpcError>>>(
             until = until.min(Instant::now() + grace);
         }
     }
+
+    // The answers may have named hubs that were not asked.
     listing.has_stalled_hub |= !unanswered.is_empty();
     for (id, hub) in &listing.hubs {
         let (reason, is_transient) = match (asked.contains_key(id), unanswered.contains_key(id)) {
@@ -206,18 +220,19 @@ async fn ask_owners(
         _ => return None,
     };
     let owners = mesh.dht().lookup_fresh(&key).await.ok()?;
-    let hubs = owners.iter().filter(|it| mesh.record(&it.node).is_some_and(|it| is_hub(&it)));
+    let hubs =
+        owners.iter().filter(|owner| mesh.record(&owner.node).as_deref().is_some_and(is_hub));
+    let parts =
+        try_join_all(hubs.map(|hub| ask(mesh, hub.node, lookup, body, deadline))).await.ok()?;
+
     let mut listing = Listing::default();
-    for part in
-        try_join_all(hubs.map(|hub| ask(mesh, hub.node, lookup, body, deadline))).await.ok()?
-    {
-        listing.merge(part);
+    parts.into_iter().for_each(|part| listing.merge(part));
+    if !listing.has_responsive_node() {
+        return None;
     }
-    let responsive = || listing.nodes.iter().filter(|it| it.round_trip.is_some());
-    responsive().next()?;
+
     // The DHT may lag or lack a hub, so it cannot show that no further leaf matches.
-    let is_enough =
-        !lookup.awaits_slow_hubs || lookup.filter.is_exhausted_by(responsive().map(|it| &*it.name));
+    let is_enough = !lookup.awaits_slow_hubs || listing.exhausts(&lookup.filter);
     is_enough.then_some(listing)
 }
 

@@ -88,7 +88,7 @@ impl Filter {
         let found = BTreeSet::from_iter(found);
         match self {
             Self::Node(_) => !found.is_empty(),
-            _ => self.names().is_some_and(|names| names.iter().all(|it| found.contains(it))),
+            _ => self.names().is_some_and(|names| names.iter().all(|name| found.contains(name))),
         }
     }
 
@@ -151,7 +151,23 @@ pub(crate) struct Details {
     pub(crate) services: BTreeMap<String, String>,
 }
 
+impl Listed {
+    pub(crate) fn is_responsive(&self) -> bool {
+        self.round_trip.is_some()
+    }
+}
+
 impl Listing {
+    pub(crate) fn has_responsive_node(&self) -> bool {
+        self.nodes.iter().any(Listed::is_responsive)
+    }
+
+    /// Whether the responsive nodes are all that can match the filter.
+    pub(crate) fn exhausts(&self, filter: &Filter) -> bool {
+        let responsive = self.nodes.iter().filter(|node| node.is_responsive());
+        filter.is_exhausted_by(responsive.map(|node| &*node.name))
+    }
+
     pub(crate) fn exclude(&mut self, name: &str, reason: String) {
         if self.reasons.len() < MAX_REASONS {
             self.reasons.insert(name.to_owned(), reason);
@@ -182,7 +198,8 @@ impl Listing {
     /// Those of the [`missing_hubs`](Self::missing_hubs) of which only an earlier loss is known.
     pub(crate) fn long_lost_hubs(&self) -> BTreeSet<String> {
         let has_other_reason = |hub: &String| {
-            self.unlisted.unjoined_hubs.contains(hub) || self.gaps.values().any(|it| it.hub == *hub)
+            self.unlisted.unjoined_hubs.contains(hub)
+                || self.gaps.values().any(|gap| gap.hub == *hub)
         };
         self.missing.iter().filter(|hub| !has_other_reason(hub)).cloned().collect()
     }
@@ -200,6 +217,7 @@ impl Listing {
             }
             older.id == newer.id
         });
+
         self.nodes.sort_unstable_by(|a, b| (&a.name, a.age, a.id).cmp(&(&b.name, b.age, b.id)));
         let mut superseded = Vec::new();
         self.nodes.dedup_by(|older, newer| {

@@ -18,8 +18,14 @@ use crate::cluster::live::LiveCluster;
 /// An idle leaf notices within 23 s that its hub is lost, and may then need several dials.
 pub(crate) const REATTACH_TIME: Duration = Duration::from_secs(45);
 
-/// A hub's id, and the start time of its service, because a restart loses the leaves too.
-type HubRun = (NodeId, u64);
+/// One run of a hub, because a restart loses the leaves too.
+#[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
+struct HubRun {
+    id: NodeId,
+    /// The start time of the hub's service.
+    started: u64,
+}
+
 type MissedHubs = Box<dyn Fn() -> Vec<String> + Send + Sync>;
 
 #[derive(Default)]
@@ -62,11 +68,15 @@ impl HubRoster {
         if state.view.as_ptr() != Arc::as_ptr(&view) {
             state.view = Arc::downgrade(&view);
             let records = view.nodes().iter().filter_map(|node| node.record.as_deref());
-            let live = records.filter_map(|it| Some((run_of(it)?, it.name.clone()))).collect();
+            let live =
+                records.filter_map(|record| Some((run_of(record)?, record.name.clone()))).collect();
             let previous = std::mem::replace(&mut state.live, live);
-            let own_run = state.live.keys().find(|run| run.0 == mesh.id());
-            state.own_start = state.own_start.or(own_run.map(|run| (Instant::now(), run.1)));
-            state.first_start = state.live.keys().map(|run| run.1).chain(state.first_start).min();
+
+            let own_run = state.live.keys().find(|run| run.id == mesh.id());
+            state.own_start = state.own_start.or(own_run.map(|run| (Instant::now(), run.started)));
+            state.first_start =
+                state.live.keys().map(|run| run.started).chain(state.first_start).min();
+
             // Leaves can only begin to return when there is a hub.
             if previous.is_empty() && !state.live.is_empty() {
                 state.lost.values_mut().for_each(|(_, since)| *since = Instant::now());
@@ -78,6 +88,7 @@ impl HubRoster {
                     .extend(previous.into_iter().map(|(run, name)| (run, (name, Instant::now()))));
             }
         }
+
         // Only the departures tell of a hub that was lost before this node started, and in a rolling
         // restart the members that have them stop before anti-entropy runs.
         if let Some(cluster) = self.cluster.get()
@@ -86,8 +97,9 @@ impl HubRoster {
         {
             cluster.request_departures(mesh);
         }
+
         state.lost.retain(|run, (_, since)| {
-            let has_handed_over = mesh.record(&run.0).is_some_and(|it| !is_hub(&it));
+            let has_handed_over = mesh.record(&run.id).is_some_and(|record| !is_hub(&record));
             let may_have_leaves = since.elapsed() < REATTACH_TIME || state.live.is_empty();
             !state.live.contains_key(run) && !has_handed_over && may_have_leaves
         });
@@ -102,17 +114,18 @@ impl HubRoster {
         if self.missed.get().is_some() && (!mesh.has_joined() || mesh.is_provisional()) {
             unlisted.unjoined_hubs.insert(mesh.name().to_owned());
         }
+
         let state = self.state.lock();
         let recent = state.lost.iter().filter(|(_, (_, since))| since.elapsed() < REATTACH_TIME);
-        let gaps = recent.map(|((id, _), (name, since))| {
+        let gaps = recent.map(|(run, (name, since))| {
             let reason = format!(
                 "was lost {} s ago, and its leaves may not have attached again",
                 since.elapsed().as_secs()
             );
-            (*id, Gap { hub: name.clone(), reason, is_transient: false })
+            (run.id, Gap { hub: name.clone(), reason, is_transient: false })
         });
         Listing {
-            hubs: state.live.iter().map(|((id, _), name)| (*id, name.clone())).collect(),
+            hubs: state.live.iter().map(|(run, name)| (run.id, name.clone())).collect(),
             gaps: state.gap_after_cold_start(mesh).into_iter().chain(gaps).collect(),
             missing: missing.into_iter().collect(),
             unlisted,
@@ -122,6 +135,7 @@ impl HubRoster {
 }
 
 fn run_of(record: &NodeRecord) -> Option<HubRun> {
-    let service = is_hub(record).then(|| record.services.iter().find(|it| it.name == HUB))??;
-    Some((record.node, service.started))
+    let service =
+        is_hub(record).then(|| record.services.iter().find(|service| service.name == HUB))??;
+    Some(HubRun { id: record.node, started: service.started })
 }

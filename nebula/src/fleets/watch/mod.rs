@@ -123,7 +123,9 @@ impl Watcher {
         if postcard::to_vec(&self.selector).is_err() {
             return Err(Error::msg("the selector is too long to be sent to the hubs; use tags"));
         }
-        let rounds = stream::unfold(self, |it| in_runtime(Some(Arc::clone(&it.node)), it.poll()));
+        let rounds = stream::unfold(self, |watcher| {
+            in_runtime(Some(Arc::clone(&watcher.node)), watcher.poll())
+        });
         Ok(rounds.flat_map(stream::iter).fuse().boxed())
     }
 
@@ -131,6 +133,7 @@ impl Watcher {
         if let Some(at) = self.next_poll {
             sleep_until(at).await;
         }
+
         let deadline = Instant::now() + TIMEOUT;
         let mut summary = self.locations.roster.report(&self.node.mesh);
         let answers = Mutex::new(Vec::new());
@@ -141,6 +144,7 @@ impl Watcher {
             Ok(summary)
         };
         ask_hubs(&mut summary, &ask, |_, _| None, deadline).await;
+
         let events = self.tracker.apply(summary, std::mem::take(&mut answers.lock()));
         self.next_poll = Some(Instant::now() + POLL_INTERVAL);
         (!self.node.has_stopped()).then_some((events, self))
@@ -153,7 +157,8 @@ impl Watcher {
         if hub == mesh.id() {
             return Ok(list_changes(mesh, &self.locations.roster, &request));
         }
-        let body = postcard::to_vec(&request).map_err(|it| RpcError::Input(it.to_string()))?;
+        let body =
+            postcard::to_vec(&request).map_err(|error| RpcError::Input(error.to_string()))?;
         call_hub(mesh, hub, CHANGES, body.into(), deadline).await
     }
 }

@@ -19,6 +19,7 @@ use tokio::time::Instant;
 
 use super::RemoteAttempt;
 use crate::call::attempt::request::RemoteRequest;
+use crate::call::encoding::encoded_args::Arguments;
 use crate::call::encoding::{NegotiatedEncoding, check_replies};
 use crate::call::outcome::failed::FailedAttempt;
 use crate::call::plan::CallPlan;
@@ -114,11 +115,11 @@ impl RemoteAttempt {
             self.cache_encoding(plan);
         }
 
-        let args = self.args.get_or_insert_default();
+        let encoded = self.args.get_or_insert_default();
+        let mut args = Arguments { payload, encoded, is_retained: false };
         let time_and_waker = (Instant::now(), cx.waker());
-        let retains_args = false;
-        self.response_future =
-            self.request.send(plan, (args, payload), retains_args, Some(time_and_waker))?;
+
+        self.response_future = self.request.send(plan, &mut args, Some(time_and_waker))?;
         self.is_waker_registered = self.response_future.is_sent();
         Ok(())
     }

@@ -1,5 +1,6 @@
 //! Converts a response into the result of the attempt.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -39,8 +40,7 @@ impl RemoteAttempt {
         self.request.time_budget = term;
 
         if let Some(items) = self.response_future.take_items() {
-            let is_error = false;
-            self.record_reply(plan, is_error, payload);
+            self.record_reply(plan, None);
             self.open_stream(items, plan, payload);
             return Ok(headers);
         }
@@ -52,7 +52,7 @@ impl RemoteAttempt {
                     Ok(()) => {
                         let is_error = payload.is_error();
                         self.report_outcome(Outcome::from_reply(is_error));
-                        self.record_reply(plan, is_error, payload);
+                        self.record_reply(plan, is_error.then_some(&mut *payload));
                         return Ok(headers);
                     }
                     Err(reason) => {
@@ -159,10 +159,10 @@ impl RemoteAttempt {
     }
 
     #[inline]
-    fn record_reply(&self, plan: &CallPlan, is_error: bool, payload: &mut dyn CallPayload) {
+    fn record_reply(&self, plan: &CallPlan, error: Option<&mut dyn CallPayload>) {
         // The clock was read when the reply arrived.
         let at = self.response_future.replied().unwrap_or_else(Instant::now);
-        record_reply(plan, &self.request.target, (self.began, at), is_error.then_some(payload));
+        record_reply(plan, &self.request.target, self.began..at, error);
     }
 }
 
@@ -191,18 +191,18 @@ impl RemoteRequest {
 }
 
 /// Adds a reply to the statistics and to the latency estimate of the method.
-/// `at` is the time of its arrival, and `error` holds the reply if it is a method error.
+/// `span` runs from the request to the reply, and `error` holds the reply if it is a method error.
 #[inline]
 pub(super) fn record_reply(
     plan: &CallPlan,
     target: &NodeRef,
-    (began, at): (Instant, Instant),
+    span: Range<Instant>,
     error: Option<&mut dyn CallPayload>,
 ) {
     let Some(history) = &plan.history else { return };
-    let elapsed = at.saturating_duration_since(began);
+    let elapsed = span.end.saturating_duration_since(span.start);
     history.latency.observe(&target.id, elapsed);
     if let Some(recorder) = plan.recorder() {
-        recorder.replied(target, (elapsed, at), error);
+        recorder.replied(target, elapsed, span.end, error);
     }
 }

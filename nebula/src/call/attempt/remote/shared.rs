@@ -17,7 +17,7 @@ use super::RemoteAttempt;
 use super::response::record_reply;
 use crate::call::attempt::request::RemoteRequest;
 use crate::call::encoding::NegotiatedEncoding;
-use crate::call::encoding::encoded_args::EncodedArgs;
+use crate::call::encoding::encoded_args::{Arguments, EncodedArgs};
 use crate::call::plan::CallPlan;
 use crate::call::plan::calling_node::CallingNode;
 use crate::call::plan::observe::record_attempt;
@@ -53,7 +53,7 @@ impl SharedRequest {
         local_node: &Arc<CallingNode>,
         plan: &Arc<CallPlan>,
         targets: &[NodeRef],
-        (args, payload): (&mut EncodedArgs, &mut dyn CallPayload),
+        args: &mut Arguments<'_>,
     ) -> Option<Self> {
         let is_plain = plan.has_same_request_for_all();
         let first =
@@ -74,8 +74,7 @@ impl SharedRequest {
         };
 
         // If the request cannot be built, the attempt on each target reports the error.
-        let retains_args = true;
-        let (built, tail) = request.build(plan, (args, payload), retains_args).ok()?;
+        let (built, tail) = request.build(plan, args).ok()?;
         // A template holds a body of only one chunk.
         if !tail.is_empty() {
             return None;
@@ -87,9 +86,9 @@ impl SharedRequest {
             request,
             template,
             plan: Arc::clone(plan),
-            args: args.clone(),
+            args: args.encoded.clone(),
             began,
-            returns_result: payload.returns_result(),
+            returns_result: args.payload.returns_result(),
         })
     }
 
@@ -121,7 +120,8 @@ impl SharedRequest {
     /// the request has failed.
     pub(crate) fn finish(
         &self,
-        (target, copy): (&NodeRef, SentCopy),
+        target: &NodeRef,
+        copy: SentCopy,
         CompletedCall { response, replied }: &mut CompletedCall,
         payload: &mut dyn CallPayload,
     ) -> Result<Instant, SentCopy> {
@@ -131,7 +131,7 @@ impl SharedRequest {
         }
 
         let error = payload.is_error().then_some(payload);
-        self.record((target, copy), (response, at), error);
+        self.record(target, copy, response, at, error);
         Ok(at)
     }
 
@@ -139,7 +139,8 @@ impl SharedRequest {
     /// unless the reply is evidently a success, in postcard.
     pub(crate) fn finish_encoded(
         &self,
-        (target, copy): (&NodeRef, SentCopy),
+        target: &NodeRef,
+        copy: SentCopy,
         CompletedCall { response, replied }: &CompletedCall,
     ) -> Result<(Bytes, Instant), SentCopy> {
         let (Ok(body), Some(at)) = (&response.result, *replied) else { return Err(copy) };
@@ -151,7 +152,7 @@ impl SharedRequest {
             return Err(copy);
         }
 
-        self.record((target, copy), (response, at), None);
+        self.record(target, copy, response, at, None);
         Ok((body.clone(), at))
     }
 
@@ -160,8 +161,10 @@ impl SharedRequest {
     #[inline]
     fn record(
         &self,
-        (target, copy): (&NodeRef, SentCopy),
-        (response, at): (&Response, Instant),
+        target: &NodeRef,
+        copy: SentCopy,
+        response: &Response,
+        at: Instant,
         error: Option<&mut dyn CallPayload>,
     ) {
         copy.request.finish();
@@ -169,14 +172,15 @@ impl SharedRequest {
             let outcome = Outcome::from_reply(error.is_some());
             tracked::report(router, target, ticket, response.term.deadline(), outcome);
         }
-        record_reply(&self.plan, target, (self.began, at), error);
+        record_reply(&self.plan, target, self.began..at, error);
     }
 
     /// Builds the attempt that would have sent the copy, which resends it or reports its failure.
     #[cold]
     pub(crate) fn resume(
         &self,
-        (target, copy): (&NodeRef, SentCopy),
+        target: &NodeRef,
+        copy: SentCopy,
         result: Option<CompletedCall>,
         extension: DeadlineExtension,
     ) -> Box<RemoteAttempt> {

@@ -22,8 +22,10 @@ impl<V: Wire> RawCall<'_, V> {
     /// # }
     /// ```
     pub fn selector_from(self, service: &ServiceDescription) -> Self {
-        let method = service.methods.iter().find(|it| it.name == self.method.names().1);
-        let Some(selector) = method.and_then(|it| it.selector.as_ref()) else { return self };
+        let method = service.methods.iter().find(|method| method.name == self.method.names().1);
+        let Some(selector) = method.and_then(|method| method.selector.as_ref()) else {
+            return self;
+        };
         if self.method.contract().is_some() || self.goes_to_another_cluster() {
             return self;
         }

@@ -74,7 +74,7 @@ impl<'a> RawCall<'a> {
         args: Value,
     ) -> Self {
         let has_valid_args = args.is_array() || args.is_object();
-        Self::from_parts(local_node, (service, method), args, has_valid_args)
+        Self::from_parts(local_node, service, method, args, has_valid_args)
     }
 
     /// Returns the status that replaced a method's own error, if any: see
@@ -109,14 +109,15 @@ impl<'a> RawCall<'a, Box<RawValue>> {
         args: Box<RawValue>,
     ) -> Self {
         let has_valid_args = args.get().starts_with(['[', '{']);
-        Self::from_parts(local_node, (service, method), args, has_valid_args)
+        Self::from_parts(local_node, service, method, args, has_valid_args)
     }
 }
 
 impl<'a, V: Wire> RawCall<'a, V> {
     fn from_parts(
         local_node: &'a Arc<CallingNode>,
-        (service, method): (&str, &str),
+        service: &str,
+        method: &str,
         args: V,
         has_valid_args: bool,
     ) -> Self {

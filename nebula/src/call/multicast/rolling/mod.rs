@@ -41,7 +41,7 @@ use crate::call::error::candidate_report::CandidateReport;
 use crate::call::options::not_a_future::not_a_future;
 use crate::call::plan::calling_node::in_runtime;
 use crate::call::plan::observe::in_span;
-use crate::call::plan::proxy::{ProxyRoute, Relocated};
+use crate::call::plan::proxy::{Launch, ProxyRoute, Relocated};
 use crate::call::plan::start::DeadlineMargin;
 use crate::call::quorum::fanout::FanoutKind;
 use crate::call::reply::fanout_error::{without_values, write_outcome};
@@ -259,7 +259,6 @@ impl<'a> RollingScheduler<'a> {
         let Self { prepared, nodes, unicast, .. } = self;
         let node = &nodes[index];
         let unicast = unicast.as_mut().filter(|_| !prepared.call.targets.is_absent(node));
-        let restarts_timeout = true;
         let started = match (unicast.zip(prepared.plan()), route) {
             // An upload makes a call of its own, if the route allows that.
             (Some((unicast, plan)), route) => match route.as_ref().or(plan.via.route.as_ref()) {
@@ -267,12 +266,14 @@ impl<'a> RollingScheduler<'a> {
                     let problem = "cannot roll an upload out to other clusters";
                     Err(CallError::NoProvider(plan.empty_report().with_fatal_error(problem)))
                 }
-                Some(route) => route.check(plan, node, restarts_timeout).map(|()| unicast(node)),
+                Some(route) => route.check(plan, node, Launch::Rolling).map(|()| unicast(node)),
                 None => Ok(unicast(node)),
             },
-            (None, Some(route)) => prepared.call.start_at(index, node, route).map(|it| it.result),
+            (None, Some(route)) => {
+                prepared.call.start_at(index, node, route).map(|attempt| attempt.result)
+            }
             (None, None) => {
-                prepared.call.start_on(index, node, restarts_timeout).map(|it| it.result)
+                prepared.call.start_on(index, node, Launch::Rolling).map(|attempt| attempt.result)
             }
         };
 

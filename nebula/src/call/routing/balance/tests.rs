@@ -25,8 +25,9 @@ fn rng(seed: u64) -> SmallRng {
 
 /// The positions in `all` in the order of their attempts.
 fn order(policy: Policy, all: &[Candidate], turn: u64, rng: &mut SmallRng) -> Vec<usize> {
-    let mut all =
-        Vec::from_iter(all.iter().enumerate().map(|(index, it)| Candidate { index, ..*it }));
+    let mut all = Vec::from_iter(
+        all.iter().enumerate().map(|(index, candidate)| Candidate { index, ..*candidate }),
+    );
     sort(&mut all, policy, turn, rng);
     all.iter().map(|candidate| candidate.index).collect()
 }

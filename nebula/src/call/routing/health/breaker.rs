@@ -73,7 +73,8 @@ impl Breaker {
     /// Records a success, and returns whether that ends an ejection.
     pub(super) fn record_success(&mut self, began: Instant) -> bool {
         // A node with a high error rate also has successes, so only a probe counts there.
-        let is_ignored = |it: &Ejection| it.cause == Cause::ErrorRate && began < it.until;
+        let is_ignored =
+            |ejection: &Ejection| ejection.cause == Cause::ErrorRate && began < ejection.until;
         self.has_failed()
             && !self.ejection.as_deref().is_some_and(is_ignored)
             && std::mem::take(self).ejection.is_some()
@@ -89,7 +90,12 @@ impl Breaker {
         rng: &mut impl Rng,
     ) -> Option<Duration> {
         let is_first = self.last_failure.replace(now).is_none() && cause != Cause::ErrorRate;
-        if is_first || self.ejection.as_ref().is_some_and(|it| began < it.since || now < it.until) {
+        if is_first
+            || self
+                .ejection
+                .as_ref()
+                .is_some_and(|ejection| began < ejection.since || now < ejection.until)
+        {
             return None;
         }
         let prior_ejections =

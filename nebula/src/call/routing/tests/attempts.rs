@@ -69,7 +69,9 @@ fn large_cluster_is_sampled_unless_it_has_rules() {
 
 #[test]
 fn keyed_call_tries_three_owners_whatever_their_health_and_then_unreachable_ones() {
-    let order = |caller: &Caller| Vec::from_iter(Route::preview(caller).iter().map(|it| it.index));
+    let order = |caller: &Caller| {
+        Vec::from_iter(Route::preview(caller).iter().map(|candidate| candidate.index))
+    };
     let mut caller = Caller::new(6);
     caller.policy = Policy::sticky(7);
     let owners = order(&caller);
@@ -83,7 +85,7 @@ fn keyed_call_tries_three_owners_whatever_their_health_and_then_unreachable_ones
 fn each_retry_of_a_keyed_call_also_tries_the_next_lower_ranks() {
     let mut caller = Caller::new(8);
     caller.policy = Policy::sticky(7);
-    let owners = Vec::from_iter(Route::preview(&caller).iter().map(|it| it.index));
+    let owners = Vec::from_iter(Route::preview(&caller).iter().map(|candidate| candidate.index));
     caller.policy = Policy::Pinned(StickyKey::of(&7));
     let mut route = Route::new(false);
     for lower in [&owners[..0], &owners[3..6], &owners[6..], &owners[3..6]] {

@@ -7,7 +7,7 @@ use super::*;
 impl Caller {
     /// The ejected nodes, as a queue group sees them.
     fn ejected(&self) -> Vec<NodeId> {
-        self.router.ejected(self.nodes.iter().map(|it| it.node), || self.now)
+        self.router.ejected(self.nodes.iter().map(|candidate| candidate.node), || self.now)
     }
 
     /// Returns the ejection time, if one of 20 calls with this outcome ejects the node.

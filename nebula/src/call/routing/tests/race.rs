@@ -5,7 +5,7 @@ mod transitions;
 use macula::rpc::Progress;
 
 use super::*;
-use crate::call::routing::race::{InFlight, Race, State, Step};
+use crate::call::routing::race::{Attempts, InFlight, Race, State, Step};
 
 #[derive(Clone, Copy, Debug)]
 enum Event {
@@ -70,7 +70,11 @@ impl Model {
                 self.attempts.pop();
                 continue;
             }
-            match self.race.step(&mut self.route, &self.caller, (in_flight, true)) {
+            match self.race.step(
+                &mut self.route,
+                &self.caller,
+                Attempts { in_flight, can_be_resent: true },
+            ) {
                 None => return,
                 Some(Step::CancelRival) => unreachable!("only the racer asks for that"),
                 Some(Step::Start { index, replaces }) => {
@@ -107,10 +111,16 @@ impl Model {
                     RpcError::Draining
                 };
                 attempts.remove(at);
-                let failed = (RetryInfo::from_error(&error, error.executed(), false), MS);
+                let failed = RetryInfo::from_error(&error, error.executed(), false);
                 let in_flight = InFlight::new(attempts.iter().copied());
-                match race.on_failure(route, caller, in_flight, failed, caller.now + 3600 * SECOND)
-                {
+                match race.on_failure(
+                    route,
+                    caller,
+                    in_flight,
+                    failed,
+                    MS,
+                    caller.now + 3600 * SECOND,
+                ) {
                     RetryDecision::GiveUp if attempts.is_empty() => return false,
                     RetryDecision::NewRound { .. } if attempts.is_empty() => {
                         race.begin_round(route, caller, caller.now)
@@ -126,7 +136,7 @@ impl Model {
                     State::Pinging { .. } => Race::rivals(route, caller, in_flight),
                     _ => Vec::new(),
                 };
-                let winner = rivals.first().filter(|_| has_answer).map(|it| it.index);
+                let winner = rivals.first().filter(|_| has_answer).map(|candidate| candidate.index);
                 race.on_waited(route, caller, in_flight, winner);
             }
             Event::HedgeDue

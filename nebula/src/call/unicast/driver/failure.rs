@@ -137,7 +137,7 @@ impl CallDriver {
         route.failover.is_pinned = plan.policy.is_pinned();
         let deadline = plan.time_budget.deadline();
         let decision =
-            racer.race_mut().on_failure(route, &providers, in_flight, (retry, elapsed), deadline);
+            racer.race_mut().on_failure(route, &providers, in_flight, retry, elapsed, deadline);
 
         // The rival of a stalled attempt is counted when it starts.
         if decision != RetryDecision::GiveUp && !matches!(in_flight, InFlight::Stalled { .. }) {

@@ -12,7 +12,7 @@
 //!   waiting for the reply.
 
 use std::future::poll_fn;
-use std::task::Context;
+use std::task::{Context, Poll};
 
 use futures_util::FutureExt as _;
 use macula::identity::NodeId;
@@ -28,7 +28,7 @@ use crate::contract::context::cast_terms::CastTerms;
 use crate::contract::info::policy::Policy;
 use crate::contract::info::sticky_key::StickyKey;
 use crate::contract::wire_keys::CAST_HEADER;
-use crate::serve::admission::sequencer::{Hops, Position};
+use crate::serve::admission::sequencer::{Hops, Position, Ticket};
 
 impl CallDriver {
     /// A hash of the service and the key. `None` unless the call is pinned.
@@ -60,8 +60,7 @@ impl CallDriver {
         self.take_ticket();
         let node = self.local_node.clone();
         let wait = async move {
-            let needs_replies = false;
-            self.wait_for_turn(needs_replies).await?;
+            self.wait_for_turn(Ticket::poll_previous_sent).await?;
 
             // The local service may have started or stopped during the wait.
             if let Some(local_node) = &self.local_node {
@@ -72,12 +71,13 @@ impl CallDriver {
         in_runtime(node, wait).boxed()
     }
 
-    /// Waits until the earlier calls of the key have been sent or, with `needs_replies`, have ended.
-    pub(super) async fn wait_for_turn(&mut self, needs_replies: bool) -> Result<(), CallError> {
+    /// Waits for the earlier calls of the key, until `poll_turn` is ready.
+    pub(super) async fn wait_for_turn(
+        &mut self,
+        poll_turn: fn(&Ticket, &Context<'_>) -> Poll<()>,
+    ) -> Result<(), CallError> {
         let Some(ticket) = &self.sequencer_ticket else { return Ok(()) };
-        let turn = poll_fn(|cx| {
-            if needs_replies { ticket.poll_oldest(cx) } else { ticket.poll_previous_sent(cx) }
-        });
+        let turn = poll_fn(|cx| poll_turn(ticket, cx));
 
         let is_cast_with_backpressure =
             self.plan.headers.get(CAST_HEADER).and_then(CastTerms::parse).is_some();

@@ -16,6 +16,7 @@ use futures_util::FutureExt;
 
 use super::{CallDriver, NextStep};
 use crate::call::candidates::Candidates;
+use crate::call::candidates::pick::UnusedPicks;
 use crate::call::plan::calling_node::CallingNode;
 use crate::call::routing::candidate::Candidate;
 use crate::call::routing::failover::{RetryInfo, may_retry};
@@ -70,8 +71,7 @@ impl CallDriver {
             if is_new_round {
                 pick.tried.clear();
             }
-            let skips_unused = true;
-            return Poll::Ready(in_flight != InFlight::None && self.pick_again(skips_unused));
+            return Poll::Ready(in_flight != InFlight::None && self.pick_again(UnusedPicks::Skip));
         } else {
             Candidates::find_now(local_node, &self.plan)
         };
@@ -95,8 +95,7 @@ impl CallDriver {
     /// fallback, where these apply.
     pub(super) fn redirect_after(&mut self, failed: RetryInfo) {
         if may_retry(failed.executed, self.plan.idempotent) {
-            let skips_unused = false;
-            self.pick_again(skips_unused);
+            self.pick_again(UnusedPicks::Offer);
         }
 
         // A denial is none of these. It is the service's answer, so the call stays in the cluster.
@@ -134,12 +133,9 @@ impl CallDriver {
     }
 
     /// Makes the closure's next choice the next candidate. Returns false if there is none.
-    ///
-    /// Earlier choices that never got an attempt are offered to the closure again, unless
-    /// `skips_unused` is set and it has other nodes left.
-    fn pick_again(&mut self, skips_unused: bool) -> bool {
+    fn pick_again(&mut self, unused: UnusedPicks) -> bool {
         let Self { local_node: Some(local_node), plan, repick, .. } = self else { return false };
-        let next = Candidates::pick_again(local_node, plan, repick, skips_unused);
+        let next = Candidates::pick_again(local_node, plan, repick, unused);
         let Some(next) = next else { return false };
         self.begin_round(next);
         true

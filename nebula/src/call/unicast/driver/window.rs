@@ -22,6 +22,7 @@ use tokio::time::timeout;
 
 use super::CallDriver;
 use crate::call::candidates::Candidates;
+use crate::call::candidates::pick::UnusedPicks;
 use crate::call::error::CallError;
 use crate::call::plan::calling_node::CallingNode;
 use crate::call::plan::cast_window::{RECHECK_INTERVAL, Slot, SlotWait, Window};
@@ -77,7 +78,9 @@ impl CallDriver {
                 Err(full) => {
                     shared_slot = None;
                     // Leave the queue of a provider that is no longer among the choices.
-                    turn.take_if(|(queued_at, _)| full.iter().all(|it| it.key != queued_at.key));
+                    turn.take_if(|(queued_at, _)| {
+                        full.iter().all(|window| window.key != queued_at.key)
+                    });
 
                     if turn.is_none() {
                         // Wait to become the head of the best provider's queue.
@@ -119,8 +122,7 @@ impl CallDriver {
         if repick.as_ref().is_some_and(|pick| pick.has_untried)
             && candidates.nodes.iter().all(|node| local_node.mesh.peer(&node.id).suspect)
         {
-            let skips_unused = true;
-            Candidates::pick_again(local_node, plan, repick, skips_unused);
+            Candidates::pick_again(local_node, plan, repick, UnusedPicks::Skip);
         }
     }
 

@@ -254,8 +254,8 @@ impl World {
             return;
         }
         self.nodes[to].connected_from[task.node] = Some(self.now);
-        let key = (KEYS[key], self.key_hashes[key]);
-        let answer = self.nodes[to].table().answer(task.node as u8, key, question);
+        let hash = self.key_hashes[key];
+        let answer = self.nodes[to].table().answer(task.node as u8, KEYS[key], hash, question);
         let local_event = Local::Answer { task: task.number, round, by: to, answer, question };
         let delay = self.delay();
         self.after(

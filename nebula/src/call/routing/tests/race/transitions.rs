@@ -55,7 +55,7 @@ fn call_is_stalled_if_all_its_attempts_are() {
         (&[Unresponsive, StalledBeyond], stalled(false, true), false),
     ];
     for (attempts, summary, is_healthy) in cases {
-        let in_flight = InFlight::new(attempts.iter().map(|it| (node, *it)));
+        let in_flight = InFlight::new(attempts.iter().map(|progress| (node, *progress)));
         assert_eq!((in_flight, in_flight.is_healthy()), (summary, is_healthy), "{attempts:?}");
     }
 }
