@@ -27,7 +27,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::Key;
 use super::actors::{Actors, MailboxWaiter, WaitingCall, acquire_slot, not_hosted_here};
-use super::claim::KeyClaim;
+use super::placement::claim::KeyClaim;
 use super::supervise::{Interruption, supervise};
 use super::turn::{ActiveActor, ActorKey, Turn};
 use super::waiting_cast::MIN_RETRY_DELAY;

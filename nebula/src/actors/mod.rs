@@ -6,8 +6,8 @@
 // server, `actors.rs` queues the call in the actor's mailbox (`logic/mailbox.rs`), without using a
 // plugin hook. `handler.rs` waits for exclusive access (`turn.rs`) and then for a slot, runs the
 // method, and moves it to a task if the caller leaves. If the actor is not active, `activation.rs`
-// spawns a task that claims the key from the other nodes (`claim.rs`, `exchange.rs`,
-// `logic/claims.rs`) and runs the loader. `upkeep.rs` watches the directory, hands keys off
+// spawns a task that claims the key from the other nodes (`placement/`,
+// `logic/claims.rs`) and runs the loader. `plugin.rs` starts `upkeep.rs`, which watches the directory, hands keys off
 // (`logic/handoff.rs`) and deactivates actors, and `logic/held_shards.rs` delays the drain of busy
 // shards. `serve/admission/sequencer.rs` keeps the calls of a key in order on paths that cannot proceed
 // synchronously, on the server and in `call/unicast/driver/order.rs`.
@@ -17,21 +17,19 @@
 
 mod activation;
 pub(crate) mod actors;
-mod claim;
 pub(crate) mod client;
-pub(crate) mod exchange;
 pub(crate) mod feature;
 mod handler;
 mod key;
 pub(crate) mod logic;
 pub(crate) mod node;
+pub(crate) mod placement;
 mod plugin;
-mod reactivation;
 pub(crate) mod report;
 mod supervise;
 mod timer;
 pub(crate) mod turn;
-pub(crate) mod upkeep;
+mod upkeep;
 mod waiting_cast;
 
 pub use client::{NoKey, OneObject, WithKey};

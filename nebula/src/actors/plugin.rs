@@ -18,9 +18,9 @@ use tokio_util::sync::CancellationToken;
 
 use super::activation::FAILURE_LOG_INTERVAL;
 use super::actors::Actors;
-use super::exchange::{self, CLAIM_SERVICE_PREFIX};
 use super::logic::table::{Availability, Settings};
-use super::reactivation::MAX_REACTIVATIONS;
+use super::placement::exchange::{self, CLAIM_SERVICE_PREFIX};
+use super::placement::reactivation::MAX_REACTIVATIONS;
 use super::report::ActorList;
 use super::upkeep::{MaintenanceTask, local_incarnation};
 use crate::contract::error::Error;

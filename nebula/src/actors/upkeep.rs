@@ -6,7 +6,7 @@
 //! - A *provider* is a node that runs the service. Rendezvous hashing *ranks* the providers for
 //!   each key, and the key belongs to the first one that serves.
 //! - Before it activates an actor, a provider *claims* the key from the others, through the hidden
-//!   *claim service* (`exchange.rs`).
+//!   *claim service* (`placement/exchange.rs`).
 //! - An exclusive service divides its keys into *shards*, each with a distributed lock.
 //! - A *withdrawal* removes the service from the directory. An exclusive service delays it while
 //!   running methods still *hold* their shards (`logic/held_shards.rs`).
@@ -30,9 +30,9 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 
 use super::LeaveReason;
 use super::actors::Actors;
-use super::exchange::Message;
 use super::logic::peers::DirectoryEntry;
 use super::logic::table::{Availability, TICK};
+use super::placement::exchange::Message;
 use super::plugin::{HostContext, ShardLock};
 use super::supervise::supervise;
 use super::turn::Turn;

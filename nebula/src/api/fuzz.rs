@@ -9,8 +9,8 @@ pub use macula::__fuzz::Target;
 use nebula_codec::Format;
 use nebula_codec::text::{MAX_TEXT, text_of};
 
-use crate::actors::exchange;
 use crate::actors::logic::claims::Answer;
+use crate::actors::placement::exchange;
 use crate::cluster::logic::runtime::Runtime;
 use crate::cluster::{Selector, Topology};
 use crate::contract::payload::args::Args;

@@ -19,21 +19,21 @@ use macula::text::Safe;
 use nebula_util::backoff::Backoff;
 use tokio::time::{Instant, sleep};
 
-use super::actors::{ActorTable, Actors, placement_hash};
 use super::exchange::Message;
-use super::logic::table::{Availability, TICK};
-use super::plugin::HostContext;
-use super::turn::Turn;
+use crate::actors::actors::{ActorTable, Actors, placement_hash};
+use crate::actors::logic::table::{Availability, TICK};
+use crate::actors::plugin::HostContext;
+use crate::actors::turn::Turn;
 use crate::locks::has_session;
 
 /// The maximum number of concurrent reactivations. A move must not flood the database.
-pub(super) const MAX_REACTIVATIONS: usize = 32;
+pub(in crate::actors) const MAX_REACTIVATIONS: usize = 32;
 const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(32));
 const MAX_RETRIES: u32 = 6;
 
 impl HostContext {
     /// The number of unfinished reactivations. Each of them holds a clone of the semaphore's `Arc`.
-    pub(super) fn pending_reactivations(&self) -> usize {
+    pub(in crate::actors) fn pending_reactivations(&self) -> usize {
         Arc::strong_count(&self.reactivations) - 1
     }
 
@@ -46,13 +46,13 @@ impl HostContext {
 impl<T: Send + 'static> Actors<T> {
     /// Starts to activate the actor of a moved key, unless it exists. Returns `false` if this node
     /// does not serve, or has no capacity.
-    pub(super) fn reactivate(self: &Arc<Self>, key: &str) -> bool {
+    pub(in crate::actors) fn reactivate(self: &Arc<Self>, key: &str) -> bool {
         self.spawn_reactivation(key, ActorTable::<T>::serves)
     }
 
     /// Restores an actor that has lost its lock, here or on its next node, if the service has set
     /// `reactivate_after_move`.
-    pub(super) fn reactivate_unlocked(self: &Arc<Self>, key: &str) {
+    pub(in crate::actors) fn reactivate_unlocked(self: &Arc<Self>, key: &str) {
         self.spawn_reactivation(key, |table| table.settings().reactivates);
     }
 
@@ -139,7 +139,11 @@ impl<T: Send + 'static> Actors<T> {
     ///
     /// Returns `false` if the choice falls on this node. `true` means that nothing is left to do
     /// here: a peer has accepted, no node serves, or the request has failed.
-    pub(super) async fn hand_on_reactivation(&self, host_context: &HostContext, key: &str) -> bool {
+    pub(in crate::actors) async fn hand_on_reactivation(
+        &self,
+        host_context: &HostContext,
+        key: &str,
+    ) -> bool {
         let key_hash = placement_hash(key, host_context.settings);
         let mut rejected_by = Vec::new();
         loop {
@@ -168,7 +172,7 @@ impl<T: Send + 'static> Actors<T> {
     }
 
     /// Whether this node serves, and outranks all peers that serve for this key.
-    pub(super) fn ranks_first(&self, key: &str) -> bool {
+    pub(in crate::actors) fn ranks_first(&self, key: &str) -> bool {
         self.host_context().is_some_and(|host_context| {
             let key_hash = placement_hash(key, host_context.settings);
             self.table.lock().successor(key_hash, &[]) == Some(host_context.mesh.id())

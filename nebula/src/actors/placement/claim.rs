@@ -24,12 +24,12 @@ use nebula_util::backoff::Backoff;
 use nebula_util::discard::Discard as _;
 use tokio::time::{sleep, timeout};
 
-use super::actors::{Actors, not_hosted_here};
 use super::exchange::Message;
-use super::logic::claims::{Answer, CLAIM_RESTART_TIMEOUT, Claim, Question, Verdict};
-use super::logic::handoff::CALLED_RANKS;
-use super::logic::peers::PeerLiveness;
-use super::plugin::HostContext;
+use crate::actors::actors::{Actors, not_hosted_here};
+use crate::actors::logic::claims::{Answer, CLAIM_RESTART_TIMEOUT, Claim, Question, Verdict};
+use crate::actors::logic::handoff::CALLED_RANKS;
+use crate::actors::logic::peers::PeerLiveness;
+use crate::actors::plugin::HostContext;
 use crate::call::routing::route::KEY_CANDIDATES;
 use crate::contract::info::sticky_key::StickyKey;
 use crate::locks::{Lock, LockError, lock_shard};
@@ -44,11 +44,11 @@ const LIVENESS_POLL_INTERVAL: Duration = Duration::from_millis(20);
 const QUERY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(2), Duration::from_millis(100));
 
 /// A claim on a key, made by the activation that has exclusive access to the key.
-pub(super) struct KeyClaim<'c, T: Send + 'static> {
-    pub(super) actors: &'c Actors<T>,
+pub(in crate::actors) struct KeyClaim<'c, T: Send + 'static> {
+    pub(in crate::actors) actors: &'c Actors<T>,
     /// The id of the key's entry in the table.
-    pub(super) id: u32,
-    pub(super) key: &'c str,
+    pub(in crate::actors) id: u32,
+    pub(in crate::actors) key: &'c str,
 }
 
 #[derive(Eq, PartialEq)]
@@ -66,7 +66,7 @@ enum NextStep {
 
 impl<T: Send + 'static> KeyClaim<'_, T> {
     /// Returns once the actor may be activated, with its lock if it needs one.
-    pub(super) async fn acquire(&self) -> Result<Option<Arc<Lock>>, Refusal> {
+    pub(in crate::actors) async fn acquire(&self) -> Result<Option<Arc<Lock>>, Refusal> {
         if self.query_peers(LockState::NotHeld).await? == NextStep::Activate {
             return Ok(None);
         }

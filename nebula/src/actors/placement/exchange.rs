@@ -18,14 +18,14 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::actors::{Actors, placement_hash};
-use super::logic::claims::Question;
-use super::logic::handoff::MAX_MISPLACED_KEYS;
-use super::plugin::HostContext;
+use crate::actors::actors::{Actors, placement_hash};
 use crate::actors::client::check_key;
+use crate::actors::logic::claims::Question;
+use crate::actors::logic::handoff::MAX_MISPLACED_KEYS;
+use crate::actors::plugin::HostContext;
 use crate::contract::info::sticky_key::StickyKey;
 
-pub(super) const CLAIM_SERVICE_PREFIX: &str = "nebula.keys.";
+pub(in crate::actors) const CLAIM_SERVICE_PREFIX: &str = "nebula.keys.";
 /// The protocol version, sent in place of the signature hash.
 const PROTOCOL_VERSION: [u8; 8] = *b"keys\0\0\0\x01";
 /// An unanswered message is retried after this timeout.
@@ -62,7 +62,7 @@ fn method_id(claim_service_name: &str) -> u64 {
 }
 
 impl HostContext {
-    pub(super) async fn send<R: DeserializeOwned>(
+    pub(in crate::actors) async fn send<R: DeserializeOwned>(
         &self,
         to: NodeId,
         message: Message<'_>,
@@ -85,7 +85,10 @@ impl HostContext {
     }
 }
 
-pub(super) fn service<T: Send + 'static>(actors: &Arc<Actors<T>>, name: &str) -> rpc::Service {
+pub(in crate::actors) fn service<T: Send + 'static>(
+    actors: &Arc<Actors<T>>,
+    name: &str,
+) -> rpc::Service {
     let method = rpc::Method::new(
         "ask",
         method_id(name),
