@@ -8,7 +8,8 @@
 use std::collections::BTreeMap;
 
 use axum::http::HeaderMap;
-use nebula::call::{KEY_HEADER, MAX_KEY_BYTES};
+use nebula::call::KEY_HEADER;
+use nebula::extend::MAX_KEY_BYTES;
 use nebula::nodes::ServiceDescription;
 use nebula::{Headers, Status};
 use serde_json::value::{RawValue, to_raw_value};

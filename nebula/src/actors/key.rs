@@ -149,7 +149,7 @@ impl Key {
 
     /// Whether [`discard`](Self::discard) was called.
     #[inline]
-    pub fn is_discarded(&self) -> bool {
+    pub(super) fn is_discarded(&self) -> bool {
         self.0.is_discarded.load(Ordering::Relaxed)
     }
 }

@@ -16,7 +16,7 @@ use crate::cluster::{Selector, Topology};
 use crate::contract::payload::args::Args;
 use crate::contract::payload::shape::{Shape, ShapeOf};
 use crate::events::fuzz as leaf_events;
-use crate::fleets::hubs::fuzz as lookup;
+use crate::fleets::fuzz as lookup;
 
 /// The arguments of a method with one parameter of each kind.
 type FuzzedArgs = (u64, String, Vec<Option<Vec<String>>>, BTreeMap<String, u32>, Selector);

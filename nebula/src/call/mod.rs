@@ -34,10 +34,24 @@
 //! # }
 //! ```
 
-// A call starts in `client`, and `builder` collects its options. Awaiting it merges them into a
-// `plan`. `candidates` finds the eligible nodes. For `unicast`, `routing` chooses among them, and
-// decides on each further `attempt`. `multicast` makes one attempt on each target, until a state
-// machine in `quorum` has the result. Only `client` and `builder` know a method's types.
+// The folders, in the order of a call. Only `client` and `builder` know a method's types.
+//
+// | folder       | responsibility                                                        |
+// |--------------|-----------------------------------------------------------------------|
+// | `client`     | starts a call: from a generated client, by name, or from storage      |
+// | `builder`    | collects its `options`, and runs it when it is awaited                |
+// | `plan`       | merges them with the options of the client, the contract and the node |
+// | `candidates` | finds the eligible nodes, with the cache in `providers`               |
+// | `routing`    | chooses a node among them, and decides on retries and hedging         |
+// | `unicast`    | drives the attempts of a call that needs one reply                    |
+// | `multicast`  | makes one attempt on each target                                      |
+// | `quorum`     | decides whether a multicast call has its quorum                       |
+// | `attempt`    | runs on one node, in the `encoding` that the node can read            |
+// | `streams`    | takes over from an attempt that has opened a stream                   |
+// | `outcome`    | classifies and counts the end of an attempt or a call                 |
+// | `background` | finishes casts and stragglers                                         |
+//
+// The caller gets a `reply` or an `error`, and `intercept` runs hooks before and after the call.
 
 pub(crate) mod attempt;
 pub(crate) mod background;
@@ -68,7 +82,7 @@ pub use crate::call::builder::unicast::{CallWithMetadata, Hedged};
 pub use crate::call::client::raw::RawCall;
 pub use crate::call::client::rolling_upload::rolling_upload;
 pub use crate::call::client::scatter::{scatter, scatter_each};
-pub use crate::call::client::stored::{ConcurrencyLimits, StoreError, StoredCall};
+pub use crate::call::client::stored::{StoreError, StoredCall};
 pub use crate::call::error::attempt::{Attempt, Executed, Outcome, Phase};
 pub use crate::call::error::attempt_log::AttemptLog;
 pub use crate::call::error::candidate_report::{CandidateReport, NoTarget};
@@ -91,4 +105,4 @@ pub use crate::contract::context::trace::{BadTraceContext, TraceContext};
 pub use crate::contract::info::Stragglers;
 pub use crate::contract::info::method::SignatureKey;
 pub use crate::contract::payload::method::Idempotent;
-pub use crate::contract::wire_keys::{KEY_HEADER, MAX_KEY_BYTES};
+pub use crate::contract::wire_keys::KEY_HEADER;

@@ -3,6 +3,8 @@
 //! macula keeps the attachments and signs the calls, and [`hubs`] finds the leaves.
 
 mod candidates;
+#[cfg(feature = "fuzzing")]
+pub(crate) mod fuzz;
 #[cfg(feature = "metrics")]
 mod gauges;
 mod handover;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use macula::trust::access::Permission;
 use nebula::Node;
-use nebula::call::ConcurrencyLimits;
+use nebula::extend::jobs::ConcurrencyLimits;
 use nebula_util::discard::Discard as _;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;

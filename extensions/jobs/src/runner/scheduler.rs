@@ -17,7 +17,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 
-use nebula::call::ConcurrencyLimits;
+use nebula::extend::jobs::ConcurrencyLimits;
 use nebula_util::backoff::Backoff;
 use tokio::time::Instant;
 

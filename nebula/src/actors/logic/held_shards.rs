@@ -121,7 +121,7 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
 
     /// Deactivates the actors of a shard that a peer claims, if the service is suspended and does
     /// not hold the shard. Any remaining actor would keep the lock for which that peer waits. This
-    /// is the rule of `lock/yielding.rs`.
+    /// is the rule of `locks/yielding.rs`.
     pub(super) fn yield_shard(&mut self, key_hash: N::KeyHash) {
         if self.settings.is_exclusive
             && self.availability == Availability::Suspended

@@ -5,7 +5,8 @@ use std::time::Duration;
 use macula::rpc::Headers;
 use nebula_codec::size_limit::count_discarded;
 
-use crate::call::client::stored::{ConcurrencyLimits, StoredCall};
+pub use crate::call::client::stored::ConcurrencyLimits;
+use crate::call::client::stored::StoredCall;
 use crate::call::error::CallError;
 use crate::contract::context::Context;
 pub use crate::contract::wire_keys::JOB_HEADER;

@@ -47,3 +47,5 @@ pub mod work;
 pub use access::{Access, Trust};
 pub use membership::Membership;
 pub use node::{Incidents, NodeExt};
+
+pub use crate::contract::wire_keys::MAX_KEY_BYTES;

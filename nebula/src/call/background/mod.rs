@@ -1,5 +1,6 @@
-//! Detached calls, which run in the background with no receiver for their results, and cast
-//! counters.
+//! Runs and counts the calls that outlive their caller: casts, and the stragglers of multicast calls.
+//!
+//! [`straggler_budget`] bounds the memory that stragglers hold.
 
 pub(crate) mod straggler_budget;
 

@@ -1,4 +1,7 @@
-//! Builders for a unicast call: a method, its arguments and its options.
+//! [`Call`]: a method, its arguments and its options, until it is awaited.
+//!
+//! Awaiting it makes a [`unicast`](super::unicast) call. Its other terminal methods make a
+//! [`multicast`](super::multicast) call or a [`cast`].
 
 pub(crate) mod cast;
 mod replicas;

@@ -2,7 +2,7 @@
 //!
 //! [`query`] finds candidates in one view of the cluster, or explains why there are none.
 //! [`waiting`] waits for a candidate to appear, [`providers`] feeds the router, and [`pick`] lets
-//! a closure choose.
+//! a closure choose. Otherwise [`routing`](super::routing) chooses among the candidates.
 //!
 //! The *view* is this node's copy of the cluster's directory, with a *record* of each node's
 //! services. A *proxy* finds providers outside the view, such as those behind a bridge or a hub. It

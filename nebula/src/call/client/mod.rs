@@ -1,4 +1,8 @@
-//! Where a call comes from: a generated client, a name with JSON, or a stored call.
+//! Where a call comes from: a generated client ([`handle`], [`declared`]), a name with JSON (`raw`),
+//! or a [`stored`] call.
+//!
+//! [`scatter`](mod@scatter) and [`rolling_upload`](mod@rolling_upload) make many calls with different
+//! arguments. [`inspect`] and [`route_view`] tell where a call would go, without making it.
 
 pub(crate) mod declared;
 pub(crate) mod handle;

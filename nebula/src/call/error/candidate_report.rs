@@ -204,16 +204,6 @@ impl CandidateReport {
         self.0.activation_failure.as_deref()
     }
 
-    /// The name of the requested service.
-    pub fn service(&self) -> &str {
-        &self.0.service
-    }
-
-    /// The name of the requested method.
-    pub fn method(&self) -> &str {
-        &self.0.method
-    }
-
     /// Known nodes (at most 256): first the eligible nodes, labelled `can be asked`, then the
     /// others, each with the reason for its exclusion. Both groups are sorted by name.
     pub fn nodes(&self) -> impl ExactSizeIterator<Item = (&str, &str)> {
@@ -227,6 +217,7 @@ impl CandidateReport {
 
     /// Addresses (at most 256) that this node tried without success while joining the cluster or
     /// discovering more nodes, each with the reason.
+    #[cfg(any(test, feature = "testing"))]
     pub fn tried(&self) -> impl ExactSizeIterator<Item = (&str, &str)> {
         self.0.tried_addresses.iter()
     }
@@ -421,7 +412,6 @@ mod tests {
             )
         );
         assert_eq!(why.nodes().len(), 4);
-        assert_eq!((why.service(), why.method()), ("Users", "find"));
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Errors of unicast calls.
+//! [`CallError`], the error of a unicast call and of each target of a multicast call.
 //!
 //! Guarantee: every error records whether the method ran (`No`, `Yes`, or `Unknown`, never a guess)
 //! and the attempts. `Display` is one actionable sentence; `{:#}` adds the attempts.
@@ -140,11 +140,6 @@ impl<E> CallError<E> {
         self.split().unwrap_or_else(E::from)
     }
 
-    /// Maps the application error to another type, such as a wider enum.
-    pub fn map_app<F>(self, map: impl FnOnce(E) -> F) -> CallError<F> {
-        self.split_as().map_or_else(|error| error, |error| CallError::App(map(error)))
-    }
-
     /// For [`Denied`](Self::Denied): the status with which a plugin rejected the call, if any.
     pub fn denial(&self) -> Option<&Status> {
         let Self::Denied(log) = self else { return None };
@@ -222,7 +217,8 @@ impl CallError {
 
     /// Converts the failure into a `CallError<E>`, for a method with an application error type.
     pub fn widen<E>(self) -> CallError<E> {
-        self.map_app(|never| match never {})
+        let Err(failure) = self.split_as();
+        failure
     }
 }
 

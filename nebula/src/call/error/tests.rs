@@ -83,7 +83,7 @@ fn call_error_returns_the_attempts_of_its_log() {
 fn call_error_conversions_keep_the_text() {
     for error in all_variants(&log(&[Executed::No])) {
         let text = format!("{error:#}");
-        assert_eq!(format!("{:#}", error.clone().map_app(|app| app)), text);
+
         match error.split() {
             Ok(app) => assert_eq!(app, "read only"),
             Err(rest) => assert_eq!(format!("{:#}", rest.widen::<String>()), text),

@@ -6,6 +6,7 @@ use futures_util::future::BoxFuture;
 
 use super::builder::Multicast;
 use super::holds;
+use super::stragglers::StragglerResults;
 use crate::call::error::CallError;
 use crate::call::error::attempt::Outcome;
 use crate::call::options::not_a_future::not_a_future;
@@ -77,8 +78,7 @@ impl<'a, T: Send + 'a, E: Send + 'a> IntoFuture for Agreed<'a, T, E> {
                 Entry { node, result, elapsed: call.started.elapsed() }
             });
             call.record_result(result.is_ok());
-            let reads_results = false;
-            call.finish_stragglers(reads_results);
+            call.finish_stragglers(StragglerResults::Discard);
             result
         })
     }

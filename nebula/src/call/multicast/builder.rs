@@ -14,6 +14,7 @@ use super::all::stream_all;
 use super::prepared::PreparedCall;
 use super::record::ObserverSet;
 use super::rolling::Rolling;
+use super::stragglers::StragglerResults;
 use super::{FanoutCall, ReplyClassifier, ReplyDecoder, SuccessPredicate};
 use crate::call::error::candidate_report::NoTarget;
 use crate::call::plan::calling_node::{CallingNode, in_runtime};
@@ -114,8 +115,7 @@ impl<'a, T: Send + 'a, E: Send + 'a> Multicast<'a, T, E> {
                 .await;
 
             call.record_result(first.is_ok());
-            let reads_results = false;
-            call.finish_stragglers(reads_results);
+            call.finish_stragglers(StragglerResults::Discard);
             first
         })
     }
@@ -146,9 +146,10 @@ impl<'a, T: Send + 'a, E: Send + 'a> Multicast<'a, T, E> {
                 .await;
 
             call.record_result(votes.is_ok());
-            // Only `Votes` gives access to the results of the stragglers, so an error needs
-            // none.
-            let late = call.finish_stragglers(votes.is_ok()).map(|late| (late, decode));
+            // Only `Votes` gives access to the results of the stragglers.
+            let results =
+                if votes.is_ok() { StragglerResults::Keep } else { StragglerResults::Discard };
+            let late = call.finish_stragglers(results).map(|late| (late, decode));
             Ok(Votes { late, ..votes? })
         })
     }
@@ -159,15 +160,6 @@ impl<'a, T: Send + 'a, E: Send + 'a> Multicast<'a, T, E> {
         T: PartialEq,
     {
         Agreed::new(self, equal, T::eq)
-    }
-
-    /// Needs a quorum of values with equal keys: see [`Call::agreed_by`](crate::Call::agreed_by).
-    pub fn agreed_by<K: PartialEq>(
-        self,
-        equal: impl Threshold<Configured>,
-        key: impl Fn(&T) -> K + Send + 'a,
-    ) -> Agreed<'a, T, E> {
-        Agreed::new(self, equal, move |a, b| key(a) == key(b))
     }
 
     /// Calls at most `batch` nodes at a time: see [`All::rolling`](crate::call::All::rolling).

@@ -7,9 +7,9 @@
 //! when the result is decided are cancelled or finish in the background, depending on `Stragglers`.
 //! Dropping the future before then cancels all attempts.
 //!
-//! A `FanoutCall` does the I/O, and knows no method's types. The sans-I/O `FanoutMachine` counts
-//! the results and *decides* the call. `step` connects the two: it receives results, has the
-//! `ReplyClassifier` decode them, and passes them to the machine.
+//! A `FanoutCall` does the I/O, and knows no method's types. The sans-I/O `FanoutMachine` in
+//! [`call::quorum`](super::quorum) counts the results and *decides* the call. `step` connects the
+//! two: it receives results, has the `ReplyClassifier` decode them, and passes them to the machine.
 
 pub(crate) mod agreed;
 pub(crate) mod all;

@@ -44,15 +44,23 @@ struct DecidedCall {
 /// it alive. The `Option` is taken when the call finishes or moves to a task.
 struct Unattended(Mutex<Option<(DecidedCall, BackgroundGuard)>>);
 
+/// Whether the caller can still read the results of a decided call's stragglers.
+#[derive(Clone, Copy, Eq, PartialEq)]
+pub(super) enum StragglerResults {
+    Keep,
+    Discard,
+}
+
 impl FanoutCall {
     /// Ends a call that is decided: cancels the attempts in flight, or lets them finish in the
-    /// background. Returns their results if there are any and the caller `reads_results`.
+    /// background. Returns their results if there are any, and they are kept.
     pub(super) fn finish_stragglers(
         mut self: Box<Self>,
-        reads_results: bool,
+        results: StragglerResults,
     ) -> Option<Arc<LateResults>> {
         let count = self.in_flight.results.len() + self.in_flight.len();
-        let late = (reads_results && count > 0).then(|| LateResults::new(count));
+        let late =
+            (results == StragglerResults::Keep && count > 0).then(|| LateResults::new(count));
 
         // Free these now, because both hold arguments that the straggler budget does not count.
         self.spares = None;

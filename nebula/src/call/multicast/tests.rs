@@ -73,7 +73,7 @@ async fn straggler_finishes(stragglers: Stragglers, slow: Duration) -> bool {
         .take_results(&ReplyClassifier { decode: decode_typed::<Next>, success: None })
         .collect();
     assert!(matches!(pending_results[..], [(TargetResult { index: 0, result: Ok(0), .. }, _)]));
-    call.finish_stragglers(false);
+    call.finish_stragglers(super::stragglers::StragglerResults::Discard);
     tokio::time::sleep(Duration::from_secs(10)).await;
     ended.load(SeqCst)
 }

@@ -1,4 +1,7 @@
-//! The options of a call, and of all calls of a client.
+//! [`Options`]: what a call sets for itself, or a client for all of its calls.
+//!
+//! The submodules hold the values that need code of their own, such as [`headers`] and a
+//! [`picker`]. The call's [`plan`](super::plan) merges the options.
 
 pub(crate) mod headers;
 pub(crate) mod not_a_future;

@@ -13,12 +13,16 @@ use crate::call::options::replicas::ReplicaSet;
     note = "for a `NodeInfo`, pass `.id()`; for a selector, call `.on(..)` instead",
     note = "if the type was inferred, name it, as in `.to(text.parse::<NodeId>()?)`"
 )]
-pub trait ToNode {
-    #[doc(hidden)]
+pub trait ToNode: IntoTarget {}
+
+/// Seals [`ToNode`], because other crates cannot name it.
+pub trait IntoTarget {
     fn into_target(self) -> FixedTarget;
 }
 
-impl ToNode for NodeId {
+impl ToNode for NodeId {}
+
+impl IntoTarget for NodeId {
     fn into_target(self) -> FixedTarget {
         FixedTarget(Target::Node(self))
     }
@@ -26,7 +30,9 @@ impl ToNode for NodeId {
 
 macro_rules! names {
     ($($name:ty),*) => {$(
-        impl ToNode for $name {
+        impl ToNode for $name {}
+
+        impl IntoTarget for $name {
             fn into_target(self) -> FixedTarget {
                 FixedTarget::among([self])
             }

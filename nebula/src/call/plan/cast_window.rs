@@ -1,4 +1,4 @@
-//! Backpressure for casts: a window limits the casts in flight to one provider, or to one actor.
+//! Backpressure for casts: a window limits the casts in flight to one provider, or with one key.
 //!
 //! A cast is a fire-and-forget call. A *window* is a semaphore on the calling node, of which each
 //! cast holds one *slot* until it has finished. `SlotWait` bounds the wait for a slot.

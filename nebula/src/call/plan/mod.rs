@@ -4,6 +4,10 @@
 //! The driver or the fan-out owns it, and the attempts read it. A few fields follow the call's
 //! progress, such as `time_budget`, `local` and `via`.
 //!
+//! The submodules hold what a plan is made from and refers to: the unsent call ([`spec`]), what it
+//! inherits ([`start`]), its client ([`state`]), its node ([`calling_node`]), the members that
+//! should serve it ([`roster`]), and the [`proxy`] for providers outside the view.
+//!
 //! A *signature key* is a hash of a method's signature, which each provider announces. A provider
 //! is compatible if it serves the caller's key, or a *shorter key*: that of the same method without
 //! some trailing optional arguments. A call by name has no key of its own, and uses the provider's.

@@ -1,4 +1,4 @@
-//! Shared helpers for the strategy tests: enumerates every combination of results from a few nodes,
+//! Shared helpers for the tests of the state machines: enumerates every combination of results from a few nodes,
 //! in every arrival order.
 
 mod exhaustive;

@@ -1,4 +1,4 @@
-//! The routing engine: decides which node gets the next attempt of a call.
+//! The routing engine: chooses the node for the next attempt of a call.
 //!
 //! The engine is sans-I/O. A driver describes the [`Providers`](candidate::Providers) of a call,
 //! takes attempts from its [`Route`](route::Route), and reports each [`Outcome`](outcome::Outcome)

@@ -449,7 +449,6 @@ impl CallDriver {
         cx: &mut Context<'_>,
     ) -> Option<Result<(), Box<FailedAttempt>>> {
         let Self { local_node, running, hedged, plan, candidates, repick, log, route, .. } = self;
-        let call = (local_node.as_deref(), &*plan);
         let mut poll = |attempt: &mut RunningAttempt| {
             let headers = match attempt.poll(plan, payload, cx) {
                 Poll::Pending => return None,

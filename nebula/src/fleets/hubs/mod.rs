@@ -5,8 +5,6 @@
 //! call. `roster.rs` knows which hubs should answer, and `cache.rs` keeps the results.
 
 pub(crate) mod cache;
-#[cfg(feature = "fuzzing")]
-pub(crate) mod fuzz;
 pub(crate) mod listing;
 pub(crate) mod located;
 pub(crate) mod lookup;

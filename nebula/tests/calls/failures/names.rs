@@ -31,7 +31,7 @@ async fn two_live_nodes_with_one_name_have_one_vote() {
     assert_too_few_live(&error, 1, 2);
     assert_eq!(one.count().began + two.count().began, 0, "must be rejected before any call");
     let votes = desk.write().on(node("db")).quorum(majority()).await.unwrap();
-    assert_eq!((votes.required(), votes.len()), (1, 1));
+    assert_eq!((votes.required(), votes.into_iter().count()), (1, 1));
 
     let third = site.serve("web", &other).await;
     met(&[&first, &second, &third, &client]).await;

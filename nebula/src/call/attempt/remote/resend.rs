@@ -1,6 +1,6 @@
 //! Resends a request in another encoding if the node has different types.
 //!
-//! `client/encoding.rs` describes the negotiation. Its usual course is three requests:
+//! [`encoding`](crate::call::encoding) describes the negotiation. Its usual course is three requests:
 //!
 //! 1. `SameTypes`: the positional request. The node rejects it, and returns its *types key*, a
 //!    fingerprint of the method's types.

@@ -32,7 +32,7 @@ use crate::call::error::attempt_log::AttemptLog;
 use crate::call::method::CalledMethod;
 use crate::call::options::Options;
 use crate::call::options::not_a_future::not_a_future;
-use crate::call::options::target::{FixedTarget, ToNode};
+use crate::call::options::target::{FixedTarget, IntoTarget};
 use crate::call::plan::calling_node::CallingNode;
 use crate::call::plan::spec::CallSpec;
 use crate::call::plan::state::ClientState;

@@ -54,7 +54,7 @@ fn check(said: &[NodeResult], order: &[usize], required: usize) {
             assert_eq!((votes.successes().len(), votes.required()), (required, required));
             let failed = votes.failures().iter().map(|entry| entry.node.clone());
             assert!(failed.eq(of(NodeResult::Failure).map(|index| node(index as u8))));
-            assert_eq!((votes.len(), votes.is_empty()), (step, false));
+            assert_eq!(votes.successes().len() + votes.failures().len(), step);
             let (first, rest) = (of(NodeResult::Success), of(NodeResult::Failure));
             let listed = votes.into_iter().map(|entry| entry.node);
             assert!(listed.eq(first.chain(rest).map(|index| node(index as u8))));

@@ -9,8 +9,10 @@ use macula_selector::Selector;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::protocol::{Details, Filter, Gap, Listed, Listing, Lookup, MethodFilter, NodeKind};
-use super::unlisted::Unlisted;
+use super::hubs::protocol::{
+    Details, Filter, Gap, Listed, Listing, Lookup, MethodFilter, NodeKind,
+};
+use super::hubs::unlisted::Unlisted;
 use crate::fleets::watch::changes::{Changes, ChangesRequest};
 
 const LEAF: NodeId = NodeId::from_bytes([1; 32]);

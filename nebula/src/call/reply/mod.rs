@@ -348,16 +348,6 @@ impl<T, E> Votes<T, E> {
     pub fn required(&self) -> usize {
         self.required
     }
-
-    /// The number of results that arrived: successes and failures.
-    pub fn len(&self) -> usize {
-        self.successes.len() + self.failures.len()
-    }
-
-    /// Always false: a quorum has at least one success.
-    pub fn is_empty(&self) -> bool {
-        self.len() == 0
-    }
 }
 
 impl<T, E> IntoIterator for Votes<T, E> {
