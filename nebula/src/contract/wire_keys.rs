@@ -109,11 +109,6 @@ pub(crate) const FROM_LEAVES_METADATA: &str = "leaves";
 /// The metadata key for the random id of a feed, which its batches carry as their type key.
 pub(crate) const FEED_ID_METADATA: &str = "id";
 
-// Fleets
-
-/// The tag that makes a member a hub. Nodes without fleets know it too, to tell a lost hub.
-pub(crate) const HUB_TAG: &str = "nebula.hub";
-
 // Workers
 
 /// The metadata key for a worker's concurrency.

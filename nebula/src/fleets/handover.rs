@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use macula::fleet::HUB;
+use macula::HUB;
 use nebula_util::wait::deadline_after;
 use tokio::time::{Instant, sleep};
 

@@ -142,11 +142,3 @@ impl Proxy for Hubs {
         Some(self.0.expire()).filter(|choices| !choices.is_empty() || !self.0.is_empty())
     }
 }
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn core_and_mesh_agree_on_the_tag_of_a_hub() {
-        assert_eq!(crate::contract::wire_keys::HUB_TAG, super::HUB);
-    }
-}

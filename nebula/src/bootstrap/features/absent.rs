@@ -13,11 +13,10 @@ use crate::call::plan::no_candidates::NoCandidates;
 use crate::call::plan::proxy::{Proxied, Proxy, ProxyCall, Role};
 use crate::contract::error::{Error, Result};
 use crate::contract::info::is_internal_service;
-use crate::contract::wire_keys::HUB_TAG;
 use crate::node::feature::Setup;
 
 pub(super) fn install(setup: &mut Setup<'_>) -> Result<()> {
-    if !cfg!(feature = "fleets") && (setup.is_proxied || setup.tags.contains(HUB_TAG)) {
+    if !cfg!(feature = "fleets") && (setup.is_proxied || setup.tags.contains(HUB)) {
         return Err(Error::msg(needs_feature("a hub or a leaf", "fleets")));
     }
     if !cfg!(all(feature = "bridges", feature = "fleets")) {

@@ -128,9 +128,8 @@ impl Departure {
     /// - its services all [resynchronize](crate::plugin::Plugin::resync);
     /// - they have other providers, and neither a replica count nor a topology.
     pub fn is_missed(&self) -> bool {
-        let is_infrastructure = self.was_relay
-            || self.was_voter
-            || self.tags.iter().any(|tag| tag == crate::contract::wire_keys::HUB_TAG);
+        let is_infrastructure =
+            self.was_relay || self.was_voter || self.tags.iter().any(|tag| tag == macula::HUB);
         let was_in_use = !self.services.is_empty() || self.uptime >= MAX_SCRIPT_UPTIME;
         self.may_still_run() && (is_infrastructure || (was_in_use && !self.is_released()))
     }
