@@ -34,13 +34,13 @@ pub(crate) enum CommandError {
 pub(crate) type CommandResult = Result<(), CommandError>;
 
 impl CommandError {
-    pub(crate) fn not_run(text: String, is_denied: bool) -> Self {
+    pub(crate) fn not_run_or_denied(text: String, is_denied: bool) -> Self {
         if is_denied { Self::Denied(text) } else { Self::NotRun(text) }
     }
 
     pub(crate) fn from_call<E>(error: &CallError<E>, text: String) -> Self {
         match error.executed() {
-            Executed::No => Self::not_run(text, error.is_denied_by_policy()),
+            Executed::No => Self::not_run_or_denied(text, error.is_denied_by_policy()),
             Executed::Yes | Executed::Unknown => Self::MayHaveRun(text),
         }
     }
@@ -82,6 +82,10 @@ impl From<TrustError> for CommandError {
 
 pub(crate) fn usage(message: impl ToString) -> CommandError {
     CommandError::Usage(message.to_string())
+}
+
+pub(crate) fn not_run(message: impl ToString) -> CommandError {
+    CommandError::NotRun(message.to_string())
 }
 
 /// Converts the error of a call whose timeout the user sets with `--timeout`.

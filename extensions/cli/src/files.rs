@@ -1,12 +1,13 @@
-//! Writes files that only their owner can read.
+//! Reads text files, and writes files that only their owner can read.
 
 use std::fs::{self, File};
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use nebula::extend::util::disk;
+use nebula::extend::settings;
+use nebula::extend::util::{disk, text};
 
-use crate::error::{CommandError, CommandResult};
+use crate::error::{CommandError, CommandResult, not_run};
 
 /// Replaces a file atomically, and creates its directory.
 pub(crate) fn write(path: &Path, content: &str) -> CommandResult {
@@ -41,5 +42,19 @@ fn preserve_ownership(_: &File, _: &Path) -> io::Result<()> {
 }
 
 pub(crate) fn access_error(path: &Path, error: &io::Error) -> CommandError {
-    CommandError::NotRun(format!("cannot access {}: {error}", path.display()))
+    not_run(format!("cannot access {}: {error}", path.display()))
+}
+
+pub(crate) fn read_text(path: &Path) -> Result<String, CommandError> {
+    let bytes = fs::read(path).map_err(|error| access_error(path, &error))?;
+    text::decode(&bytes).map_err(|error| invalid_file_error(path, error))
+}
+
+pub(crate) fn invalid_file_error(path: &Path, error: impl std::fmt::Display) -> CommandError {
+    not_run(format!("invalid file {}: {error}", path.display()))
+}
+
+/// The directory with this user's cluster secrets, CAs and contexts.
+pub(crate) fn config_dir() -> Option<PathBuf> {
+    settings::config_dir(|name| std::env::var_os(name))
 }

@@ -13,7 +13,7 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use tokio::net::TcpListener;
 
-use crate::error::CommandError;
+use crate::error::{CommandError, not_run};
 
 /// Whether the `Host` header is one of this machine's own names.
 pub(crate) fn is_local_host(headers: &HeaderMap, address: SocketAddr) -> bool {
@@ -42,7 +42,7 @@ pub(crate) async fn check_host(
 pub(crate) async fn bind(address: SocketAddr) -> Result<TcpListener, CommandError> {
     let bound = TcpListener::bind(address).await;
     bound.map_err(|error| {
-        CommandError::NotRun(format!(
+        not_run(format!(
             "cannot listen on {address}: {error}; choose another address with `--listen`"
         ))
     })

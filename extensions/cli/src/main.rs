@@ -46,7 +46,7 @@ use self::commands::serve::{bridge, gateway, relay};
 use self::commands::trust::{self, issue, policy, revoke};
 use self::commands::{call, context};
 use self::connect::{TargetCluster, connect};
-use self::error::{CommandError, CommandResult};
+use self::error::{CommandError, CommandResult, not_run};
 use self::output::Output;
 
 /// Suggests `doctor` for the unknown subcommands `status` and `health`, its names in other tools.
@@ -77,7 +77,7 @@ fn main() -> ExitCode {
 
 #[tokio::main]
 async fn run(cli: &Cli) -> CommandResult {
-    let output = Output::new(cli.json, cli.table);
+    let output = cli.output();
 
     // These commands need no cluster, or connect by themselves.
     match &cli.command {
@@ -241,7 +241,7 @@ fn interrupted(command: &CliCommand, output: Output) -> CommandResult {
         CliCommand::Jobs(jobs) if jobs.modifies_jobs() => {
             Err(CommandError::MayHaveRun("interrupted; some jobs may have been changed".to_owned()))
         }
-        _ => Err(CommandError::NotRun("interrupted".to_owned())),
+        _ => Err(not_run("interrupted")),
     }
 }
 
@@ -271,7 +271,7 @@ mod tests {
             ("dashboard", 0),
         ] {
             let cli = Cli::parse_from(["nebula"].into_iter().chain(args.split(' ')));
-            let result = interrupted(&cli.command, Output::new(cli.json, cli.table));
+            let result = interrupted(&cli.command, cli.output());
             assert_eq!(result.err().map_or(0, |error| error.status()), status, "{args}");
         }
     }

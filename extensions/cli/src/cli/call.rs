@@ -27,8 +27,7 @@ pub(crate) struct CallCommand {
     among: Vec<String>,
     /// Like `--among`, with one name per line of this file, or of stdin for `-`
     ///
-    /// The file is UTF-8 or UTF-16, and names may be quoted. Start a header row with `#` to skip
-    /// it.
+    /// The file is UTF-8, and names may be quoted. Start a header row with `#` to skip it.
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
     #[arg(value_parser = inventory::read, conflicts_with_all = ["among", "on", "key"])]
     among_file: Option<Inventory>,

@@ -12,7 +12,7 @@ use tokio::time::timeout;
 
 use super::Cli;
 use crate::connect::{TargetCluster, connect};
-use crate::error::{CommandError, CommandResult};
+use crate::error::{CommandResult, not_run, usage};
 use crate::output;
 use crate::rows::{event_rows, remote_nodes, served_rows, voter_rows};
 use crate::survey::{query_all, reports};
@@ -32,11 +32,10 @@ pub(crate) fn print_script(shell: Shell) -> CommandResult {
     let mut script = Vec::new();
     let shells = Shells::builtins();
     let completer = shells.completer(&shell.to_string());
-    let completer =
-        completer.ok_or_else(|| CommandError::Usage(format!("unsupported shell `{shell}`")))?;
+    let completer = completer.ok_or_else(|| usage(format!("unsupported shell `{shell}`")))?;
     let written =
         completer.write_registration(COMPLETE_VARIABLE, "nebula", "nebula", "nebula", &mut script);
-    written.map_err(|error| CommandError::NotRun(error.to_string()))?;
+    written.map_err(not_run)?;
     output::line(String::from_utf8_lossy(&script).trim_end())
 }
 

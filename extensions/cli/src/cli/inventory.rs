@@ -50,8 +50,7 @@ fn is_separator(c: char) -> bool {
 }
 
 fn parse(bytes: &[u8]) -> Result<Vec<String>, String> {
-    let text =
-        decode(bytes).ok_or("the file is neither UTF-8 nor UTF-16; save it as UTF-8 text")?;
+    let text = text::decode(bytes).map_err(|error| error.to_string())?;
     let mut names = Vec::new();
     let mut seen = BTreeSet::new();
     for (index, line) in text.replace("\r\n", "\n").split(['\n', '\r']).enumerate() {
@@ -80,21 +79,11 @@ fn parse(bytes: &[u8]) -> Result<Vec<String>, String> {
 
 /// A name may be quoted as in CSV.
 fn parse_name(line: &str) -> Option<String> {
-    match line.strip_prefix('"').and_then(|it| it.strip_suffix('"')) {
+    match line.strip_circumfix('"', '"') {
         Some(quoted) if quoted.replace("\"\"", "").contains('"') => None,
         Some(quoted) => Some(quoted.replace("\"\"", "\"")),
         None => is_plain(line).then(|| line.to_owned()),
     }
-}
-
-fn decode(bytes: &[u8]) -> Option<String> {
-    let to_unit = match bytes {
-        [0xff, 0xfe, ..] | [_, 0, ..] => u16::from_le_bytes,
-        [0xfe, 0xff, ..] | [0, _, ..] => u16::from_be_bytes,
-        _ => return String::from_utf8(bytes.to_vec()).ok(),
-    };
-    let (pairs, []) = bytes.as_chunks() else { return None };
-    char::decode_utf16(pairs.iter().copied().map(to_unit)).map(Result::ok).collect()
 }
 
 #[cfg(test)]
@@ -102,19 +91,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn encodings_line_endings_and_padding_give_the_same_names() {
+    fn line_endings_and_padding_give_the_same_names() {
         for text in [
             "till-2\nköln-1",
             "\u{feff}till-2\r\nköln-1\r\n\u{1a}",
             "till-2\rköln-1\r",
             "# my shops\n\n till-2\u{a0};;\n;;\n\"köln-1\",\ntill-2\n",
         ] {
-            let utf16 = |to_bytes: fn(u16) -> [u8; 2]| {
-                Vec::from_iter(text.encode_utf16().flat_map(to_bytes))
-            };
-            for bytes in [text.into(), utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)] {
-                assert_eq!(parse(&bytes).unwrap(), ["till-2", "köln-1"], "{bytes:?}");
-            }
+            assert_eq!(parse(text.as_bytes()).unwrap(), ["till-2", "köln-1"], "{text:?}");
         }
     }
 
@@ -124,8 +108,9 @@ mod tests {
             (&b"# none\n"[..], "no names"),
             (b"a\r\nb,eu\r\n", "line 2 is not a single name: `b,eu`"),
             (b"\"a\",\"eu\"", "line 1"),
-            (b"k\xf6ln", "save it as UTF-8"),
-            (b"\xff\xfea\0b", "save it as UTF-8"),
+            (b"k\xf6ln", "save the file as UTF-8"),
+            (b"a\0b\0", "line 1 is not a single name"),
+            (b"\xff\xfea\0b", "save the file as UTF-8"),
         ] {
             assert!(parse(bytes).unwrap_err().contains(expected), "{bytes:?}");
         }

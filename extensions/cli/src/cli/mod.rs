@@ -18,6 +18,7 @@ mod servers;
 mod tests;
 mod trust;
 
+use std::io::IsTerminal as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -36,6 +37,7 @@ pub(crate) use self::trust::{
     CaCommand, CaOption, CertCommand, CookieCommand, PolicyCommand, RevokeCommand, Validity,
 };
 use crate::connect::{ClusterOptions, context};
+use crate::output::Output;
 use crate::values::{MethodName, context_name, duration, method, trace_id};
 
 /// Inspect and operate a nebula cluster, and call its services
@@ -52,6 +54,14 @@ pub(crate) struct Cli {
     pub(crate) table: bool,
     #[command(subcommand)]
     pub(crate) command: CliCommand,
+}
+
+impl Cli {
+    /// The format that the flags select. Without flags, tables are printed only on a terminal.
+    pub(crate) fn output(&self) -> Output {
+        let is_piped = !self.table && !std::io::stdout().is_terminal();
+        if self.json || is_piped { Output::Json } else { Output::Table }
+    }
 }
 
 #[derive(Debug, Subcommand)]

@@ -16,7 +16,9 @@ pub(crate) fn require_admin(node: &Node, diagnostics_method: &str) -> CommandRes
 /// For the administrative commands whose errors have no typed cause: the CLI's own policy decides.
 pub(crate) fn classify_admin_error(node: &Node, error: CommandError) -> CommandError {
     match error {
-        CommandError::NotRun(text) => CommandError::not_run(text, require_admin(node, "").is_err()),
+        CommandError::NotRun(text) => {
+            CommandError::not_run_or_denied(text, require_admin(node, "").is_err())
+        }
         error => error,
     }
 }

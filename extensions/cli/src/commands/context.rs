@@ -11,7 +11,7 @@ use crate::connect::context::{Context, ContextDir};
 use crate::connect::{
     COOKIE_VARIABLE, CliCertificate, ClusterOptions, DEFAULT_REALM, SEEDS_VARIABLE,
 };
-use crate::error::{CommandError, CommandResult};
+use crate::error::{CommandError, CommandResult, usage};
 use crate::files::access_error;
 use crate::output::{self, Output, join_limited};
 use crate::values::seed;
@@ -66,15 +66,16 @@ fn new_context(
         None => std::env::var(COOKIE_VARIABLE).ok(),
     };
     if let Some(Err(error)) = cookie.clone().map(Cookie::new) {
-        return Err(CommandError::Usage(error.to_string()));
+        return Err(usage(error));
     }
+
     let mut seeds = options.seeds.clone();
     if seeds.is_empty() {
         let configured = std::env::var(SEEDS_VARIABLE).unwrap_or_default().replace(',', " ");
-        let configured = configured.split_whitespace().map(seed).collect::<Result<_, _>>();
-        seeds = configured
-            .map_err(|error| CommandError::Usage(format!("invalid {SEEDS_VARIABLE}: {error}")))?;
+        let parsed = configured.split_whitespace().map(seed).collect::<Result<_, _>>();
+        seeds = parsed.map_err(|error| usage(format!("invalid {SEEDS_VARIABLE}: {error}")))?;
     }
+
     let certs = CliCertificate::configured(options)?;
     let realm = options.realm.clone().or_else(|| Some(certs.as_ref()?.id.realm.clone()));
     Ok(Context {

@@ -3,16 +3,15 @@
 //! Each context is a file `contexts/<name>.json` next to the stored cluster secrets, readable only
 //! by its owner. `contexts/current` holds the name of the active context.
 
-use std::path::{Path, PathBuf};
-use std::{fs, io};
+use std::fs;
+use std::path::PathBuf;
 
 use clap_complete::CompletionCandidate;
-use nebula::extend::settings::config_dir;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use crate::error::{CommandError, CommandResult};
-use crate::files::{self, access_error};
+use crate::error::{CommandError, CommandResult, not_run, usage};
+use crate::files::{self, read_text};
 use crate::output::join_limited;
 use crate::values::{candidates, context_name};
 
@@ -35,13 +34,8 @@ pub(crate) struct ContextDir(PathBuf);
 
 impl ContextDir {
     pub(crate) fn open() -> Result<Self, CommandError> {
-        let dir = config_dir(|name| std::env::var_os(name));
-        let no_dir_error = || {
-            CommandError::NotRun(
-                "cannot locate the context directory; set HOME or MACULA_CONFIG_DIR".to_owned(),
-            )
-        };
-        Ok(Self(dir.ok_or_else(no_dir_error)?.join("contexts")))
+        let missing = "cannot locate the context directory; set HOME or MACULA_CONFIG_DIR";
+        Ok(Self(files::config_dir().ok_or_else(|| not_run(missing))?.join("contexts")))
     }
 
     /// The context selected with `nebula context use`.
@@ -65,32 +59,25 @@ impl ContextDir {
     }
 
     pub(crate) fn path(&self, name: &str) -> Result<PathBuf, CommandError> {
-        context_name(name).map_err(|rule| {
-            CommandError::Usage(format!("invalid context name `{name}`: {rule}"))
-        })?;
+        context_name(name)
+            .map_err(|rule| usage(format!("invalid context name `{name}`: {rule}")))?;
         Ok(self.0.join(format!("{name}.json")))
     }
 
     pub(crate) fn read(&self, name: &str) -> Result<Context, CommandError> {
         let path = self.path(name)?;
-        match read_text(&path) {
-            Ok(text) => serde_json::from_str(&text).map_err(|error| {
-                let advice =
-                    format!("fix the file, or recreate it with `nebula context add {name}`");
-                CommandError::NotRun(format!(
-                    "invalid context file {}: {error}; {advice}",
-                    path.display()
-                ))
-            }),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                Err(self.unknown_context_error(name))
-            }
-            Err(error) => Err(access_error(&path, &error)),
+        if path.try_exists().is_ok_and(|exists| !exists) {
+            return Err(self.unknown_context_error(name));
         }
+
+        serde_json::from_str(&read_text(&path)?).map_err(|error| {
+            let advice = format!("fix the file, or recreate it with `nebula context add {name}`");
+            not_run(format!("invalid context file {}: {error}; {advice}", path.display()))
+        })
     }
 
     pub(crate) fn unknown_context_error(&self, name: &str) -> CommandError {
-        CommandError::Usage(match self.names() {
+        usage(match self.names() {
             names if names.is_empty() => {
                 format!("unknown context `{name}`; create it with `nebula context add`")
             }
@@ -109,13 +96,6 @@ impl ContextDir {
     pub(crate) fn set_current(&self, name: &str) -> CommandResult {
         files::write(&self.0.join(CURRENT_FILE), &format!("{name}\n"))
     }
-}
-
-/// Reads a file, stripping the byte order mark that some editors add.
-fn read_text(path: &Path) -> io::Result<String> {
-    let not_utf8 = |_| io::Error::other("the file must be encoded in UTF-8");
-    let text = String::from_utf8(fs::read(path)?).map_err(not_utf8)?;
-    Ok(text.trim_start_matches('\u{feff}').to_owned())
 }
 
 /// The names that the shell offers for a context.

@@ -78,14 +78,13 @@ async fn wait_for_cluster(
             .discard("commands show missing data");
         return Ok(node);
     }
-    let attempts = node.membership().joining().borrow().tried.clone();
-    let attempts =
-        Vec::from_iter(attempts.iter().map(|it| format!("{}: {}", it.target, it.outcome)));
+    let tried = node.membership().joining().borrow().tried.clone();
+    let attempts = tried.iter().map(|attempt| format!("{}: {}", attempt.target, attempt.outcome));
     let proxy = node.incidents().list().into_iter().find(|it| it.kind == IncidentKind::ProxyFailed);
     node.shutdown().await.discard("a hidden node has nothing to hand over");
     let mut text = format!("cannot find a node of realm `{}`", target.realm);
-    if !attempts.is_empty() {
-        text += &format!(" ({})", join_limited(&attempts, 3));
+    if !tried.is_empty() {
+        text += &format!(" ({})", join_limited(attempts, 3));
     } else if target.has_seeds() {
         text += " (a DNS lookup or a dial was still in flight; a longer `--connect-timeout` shows its error)";
     }
@@ -110,19 +109,16 @@ fn no_node_error(target: &TargetCluster, reason: &str) -> CommandError {
     if is_version_mismatch(reason) {
         return CommandError::NoNodeFound(format!("{reason}; {VERSION_REMEDY}"));
     }
-    if reason.contains(if target.certs.is_some() {
-        "certificate"
-    } else {
-        "certificate is required"
-    }) {
-        return CommandError::NoNodeFound(match target.certs {
-            Some(_) => reason.to_owned(),
-            None => format!(
-                "realm `{}` requires a certificate; give the CLI one with `--certs`",
-                target.realm
-            ),
-        });
+    if target.certs.is_some() && reason.contains("certificate") {
+        return CommandError::NoNodeFound(reason.to_owned());
     }
+    if reason.contains("certificate is required") {
+        let realm = &target.realm;
+        return CommandError::NoNodeFound(format!(
+            "realm `{realm}` requires a certificate; give the CLI one with `--certs`"
+        ));
+    }
+
     let seeds = join_limited(&target.seeds, 3);
     CommandError::NoNodeFound(match (&target.context, target.is_realm_known, target.has_seeds()) {
         (Some(name), _, true) => {
@@ -159,17 +155,6 @@ async fn wait_for_snapshot(node: &Node) {
     while node.nodes().len() < node.membership().view().nodes().len() {
         sleep(Duration::from_millis(5)).await;
     }
-}
-
-/// Starts a long-running node that is a visible member of the cluster.
-pub(crate) async fn join(
-    default_name: &str,
-    target: &TargetCluster,
-    options: &NodeOptions,
-    configure: impl FnOnce(NodeBuilder) -> NodeBuilder,
-) -> Result<Node, CommandError> {
-    let builder = member_builder(default_name, target, options);
-    configure(builder).start().await.map_err(|error| CommandError::NoNodeFound(error.to_string()))
 }
 
 /// Returns the builder for a visible member.

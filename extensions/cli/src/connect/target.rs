@@ -5,13 +5,14 @@ use std::env;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use nebula::extend::settings::{config_dir, local_realms};
+use nebula::extend::settings::local_realms;
 
 use super::ClusterOptions;
 use super::certs::CliCertificate;
 use super::context::{Context, ContextDir};
 use super::processes::NodeProcess;
-use crate::error::CommandError;
+use crate::error::{CommandError, not_run};
+use crate::files;
 use crate::output::join_limited;
 
 /// The environment variables for the seeds and the cluster secret, which all nodes read.
@@ -157,7 +158,7 @@ impl TargetCluster {
 }
 
 fn is_in_cookie_file(cookie: &str, realm: &str) -> bool {
-    let dir = config_dir(|name| env::var_os(name));
+    let dir = files::config_dir();
     let stored =
         dir.and_then(|dir| std::fs::read_to_string(dir.join(format!("{realm}.cookie"))).ok());
     stored.is_some_and(|stored| stored == cookie)
@@ -167,7 +168,7 @@ fn is_in_cookie_file(cookie: &str, realm: &str) -> bool {
 fn single_realm(realms: impl IntoIterator<Item = String>) -> Result<Option<String>, CommandError> {
     let mut realms = Vec::from_iter(BTreeSet::from_iter(realms));
     if realms.len() > 1 {
-        return Err(CommandError::NotRun(format!(
+        return Err(not_run(format!(
             "several realms run on this machine; select one with `--realm`: {}",
             join_limited(&realms, 20)
         )));

@@ -1,6 +1,7 @@
 //! The `dashboard` command, which serves a web page with the state of the cluster.
 
 mod access;
+mod cache;
 mod fleet;
 mod history;
 mod jobs;
@@ -8,6 +9,7 @@ mod summary;
 pub(crate) mod work;
 
 use std::convert::Infallible;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,15 +29,15 @@ use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, interval};
 
 use self::access::AccessRules;
+use self::cache::Cache;
 use self::history::ClusterMetrics;
-use self::jobs::JobsCache;
-use self::summary::{JobChecks, SnapshotCache};
+use self::summary::JobChecks;
 use crate::cli;
 use crate::connect::TargetCluster;
-use crate::error::{CommandError, CommandResult};
+use crate::error::{CommandResult, not_run};
 use crate::http::bind;
 use crate::rows::{node_rows, served_rows};
-use crate::survey::{reports, watch_departures};
+use crate::survey::{Attempts, ClusterSnapshot, watch_departures};
 use crate::values::trace_id;
 
 /// Content Security Policy: the page loads no external resources and runs only its own scripts.
@@ -73,15 +75,30 @@ const SCRIPTS: &[(&str, &str)] = &scripts!(
     "views/work"
 );
 
+type Shared = State<Arc<Dashboard>>;
+
 /// State shared by all requests.
 struct Dashboard {
     node: Node,
     realm: String,
     departures: watch::Receiver<Vec<Departure>>,
-    snapshot: SnapshotCache,
+    /// The CLI's certificate directory.
+    certs: Option<PathBuf>,
+    snapshot: Cache<Arc<ClusterSnapshot>>,
     job_checks: tokio::sync::Mutex<JobChecks>,
     metrics: ClusterMetrics,
-    jobs: JobsCache,
+    /// Cached because counting the jobs scans their whole table.
+    jobs: Cache<Value>,
+}
+
+impl Dashboard {
+    async fn snapshot(&self) -> Arc<ClusterSnapshot> {
+        let take = async {
+            let snapshot = ClusterSnapshot::take(&self.node, Attempts::One).await;
+            Arc::new(snapshot.with_issuers(self.certs.as_deref()))
+        };
+        self.snapshot.get(take).await
+    }
 }
 
 pub(crate) async fn dashboard(
@@ -97,7 +114,7 @@ pub(crate) async fn dashboard(
         eprintln!("nebula: from other machines, replace `localhost` with this machine's name");
     }
     let served = axum::serve(listener, router(node, target, access)).await;
-    served.map_err(|error| CommandError::NotRun(format!("cannot serve the dashboard: {error}")))
+    served.map_err(|error| not_run(format!("cannot serve the dashboard: {error}")))
 }
 
 fn router(node: &Node, target: &TargetCluster, access: AccessRules) -> Router {
@@ -105,18 +122,18 @@ fn router(node: &Node, target: &TargetCluster, access: AccessRules) -> Router {
         node: node.clone(),
         realm: target.realm.clone(),
         departures: watch_departures(node),
-        snapshot: SnapshotCache::new(target.certs.as_ref().map(|it| it.dir.clone())),
+        certs: target.certs.as_ref().map(|certs| certs.dir.clone()),
+        snapshot: Cache::new(),
         job_checks: Default::default(),
         metrics: ClusterMetrics::default(),
-        jobs: JobsCache::default(),
+        jobs: Cache::new(),
     });
-    let add_script = |router: Router<_>, (path, script): &(&str, &'static str)| {
-        let script = *script;
-        router.route(path, get(move || file("text/javascript", script)))
-    };
-    SCRIPTS
-        .iter()
-        .fold(Router::new(), add_script)
+
+    let mut router = Router::new();
+    for &(path, script) in SCRIPTS {
+        router = router.route(path, get(move || file("text/javascript", script)));
+    }
+    router
         .route("/", get(|| file("text/html; charset=utf-8", include_str!("page/index.html"))))
         .route("/style.css", get(|| file("text/css", include_str!("page/style.css"))))
         .route("/api/live", get(stream_live_updates))
@@ -144,30 +161,22 @@ async fn file(content_type: &'static str, content: &'static str) -> Response {
     (headers, content).into_response()
 }
 
-async fn get_summary(State(dashboard): State<Arc<Dashboard>>) -> Json<Value> {
-    let Dashboard { node, realm, snapshot, job_checks, .. } = &*dashboard;
+async fn get_summary(State(dashboard): Shared) -> Json<Value> {
+    let Dashboard { node, realm, job_checks, .. } = &*dashboard;
     let jobs = async { job_checks.lock().await.findings(node).await };
-    let (snapshot, jobs) = tokio::join!(snapshot.get(node), jobs);
+    let (snapshot, jobs) = tokio::join!(dashboard.snapshot(), jobs);
     Json(summary::cluster_json(node, realm, &snapshot, jobs))
 }
 
-async fn get_service(
-    State(dashboard): State<Arc<Dashboard>>,
-    Path(name): Path<String>,
-) -> Json<Value> {
-    let Dashboard { node, snapshot, .. } = &*dashboard;
-    Json(summary::service_json(node, &name, &*snapshot.get(node).await).await)
+async fn get_service(State(dashboard): Shared, Path(name): Path<String>) -> Json<Value> {
+    Json(summary::service_json(&dashboard.node, &name, &*dashboard.snapshot().await).await)
 }
 
-async fn get_work(
-    State(dashboard): State<Arc<Dashboard>>,
-    Path(name): Path<String>,
-) -> Json<Value> {
-    let Dashboard { node, snapshot, .. } = &*dashboard;
-    Json(work::work_json(node, &name, &reports(&snapshot.get(node).await.responses)).await)
+async fn get_work(State(dashboard): Shared, Path(name): Path<String>) -> Json<Value> {
+    Json(work::work_json(&dashboard.node, &name, &dashboard.snapshot().await.reports()).await)
 }
 
-async fn get_trace(State(dashboard): State<Arc<Dashboard>>, Path(id): Path<String>) -> Response {
+async fn get_trace(State(dashboard): Shared, Path(id): Path<String>) -> Response {
     match trace_id(&id) {
         Ok(trace) => Json(work::trace_json(&dashboard.node, trace).await).into_response(),
         Err(error) => (StatusCode::BAD_REQUEST, error).into_response(),
@@ -175,30 +184,26 @@ async fn get_trace(State(dashboard): State<Arc<Dashboard>>, Path(id): Path<Strin
 }
 
 async fn get_leaves(
-    State(dashboard): State<Arc<Dashboard>>,
+    State(dashboard): Shared,
     Query(query): Query<fleet::LeafQuery>,
 ) -> Json<Value> {
-    let Dashboard { node, snapshot, .. } = &*dashboard;
-    Json(fleet::leaves_json(&snapshot.get(node).await.leaves, &query))
+    Json(fleet::leaves_json(&dashboard.snapshot().await.leaves, &query))
 }
 
-async fn get_jobs(State(dashboard): State<Arc<Dashboard>>) -> Json<Value> {
-    Json(dashboard.jobs.get(&dashboard.node).await)
+async fn get_jobs(State(dashboard): Shared) -> Json<Value> {
+    Json(dashboard.jobs.get(jobs::queues_json(&dashboard.node)).await)
 }
 
-async fn get_history(State(dashboard): State<Arc<Dashboard>>) -> Json<Value> {
+async fn get_history(State(dashboard): Shared) -> Json<Value> {
     Json(dashboard.metrics.get(&dashboard.node).await)
 }
 
-async fn get_node(State(dashboard): State<Arc<Dashboard>>, Path(id): Path<String>) -> Response {
+async fn get_node(State(dashboard): Shared, Path(id): Path<String>) -> Response {
     let Ok(id) = id.parse::<NodeId>() else { return StatusCode::NOT_FOUND.into_response() };
     node_response(summary::node_json(&dashboard.node, id).await)
 }
 
-async fn get_node_history(
-    State(dashboard): State<Arc<Dashboard>>,
-    Path(id): Path<String>,
-) -> Response {
+async fn get_node_history(State(dashboard): Shared, Path(id): Path<String>) -> Response {
     let Ok(id) = id.parse::<NodeId>() else { return StatusCode::NOT_FOUND.into_response() };
     node_response(history::node_json(&dashboard.node, id).await)
 }
@@ -211,7 +216,7 @@ const LIVE_UPDATE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Streams the metrics of all nodes once per second.
 async fn stream_live_updates(
-    State(dashboard): State<Arc<Dashboard>>,
+    State(dashboard): Shared,
 ) -> Sse<impl Stream<Item = Result<Event, Infallible>>> {
     let mut ticks = interval(LIVE_UPDATE_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -233,7 +238,7 @@ async fn stream_live_updates(
 
 /// Streams events and denials as they arrive.
 async fn events(
-    State(dashboard): State<Arc<Dashboard>>,
+    State(dashboard): Shared,
     Path(name): Path<String>,
 ) -> Sse<impl Stream<Item = Result<Event, Infallible>>> {
     let watch = dashboard.node.cluster().watch_events(name, None);

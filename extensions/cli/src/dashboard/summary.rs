@@ -2,15 +2,12 @@
 //! events and locks.
 
 use std::panic::resume_unwind;
-use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::Duration;
 
 use nebula::Node;
 use nebula::diagnostics::ClusterHistory;
 use nebula::nodes::NodeId;
 use serde_json::{Value, json};
-use tokio::sync::Mutex;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
 
@@ -19,42 +16,14 @@ use crate::rows::{
     actor_rows, event_rows, failure_rows, graph_rows, incident_rows, instance_rows, method_rows,
     work_rows,
 };
-use crate::survey::{Attempts, ClusterSnapshot, reports};
+use crate::survey::ClusterSnapshot;
 
-/// How long a snapshot is cached for all browsers.
-const CACHE_TTL: Duration = Duration::from_secs(4);
 /// The checks of jobs scan their table, so they run less often, and a response waits only briefly.
 const JOB_CHECK_INTERVAL: Duration = Duration::from_secs(15);
 const JOB_CHECK_WAIT: Duration = Duration::from_secs(1);
 /// Maximum number of incidents in a response.
 const MAX_INCIDENTS: usize = 500;
 const MAX_WORK_ROWS: usize = 300;
-
-/// Caches the latest snapshot.
-pub(super) struct SnapshotCache {
-    certs: Option<PathBuf>,
-    latest: Mutex<Option<(Instant, Arc<ClusterSnapshot>)>>,
-}
-
-impl SnapshotCache {
-    pub(super) fn new(certs: Option<PathBuf>) -> Self {
-        Self { certs, latest: Mutex::default() }
-    }
-
-    pub(super) async fn get(&self, node: &Node) -> Arc<ClusterSnapshot> {
-        // Concurrent requests wait for the same snapshot.
-        let mut cached = self.latest.lock().await;
-        if let Some((_, snapshot)) =
-            cached.as_ref().filter(|(fetched_at, _)| fetched_at.elapsed() < CACHE_TTL)
-        {
-            return Arc::clone(snapshot);
-        }
-        let snapshot = ClusterSnapshot::take(node, Attempts::One).await;
-        let snapshot = Arc::new(snapshot.with_issuers(self.certs.as_deref()));
-        *cached = Some((Instant::now(), Arc::clone(&snapshot)));
-        snapshot
-    }
-}
 
 /// The latest findings about jobs. At most one check runs, in the background.
 #[derive(Default)]
@@ -87,7 +56,7 @@ pub(super) fn cluster_json(
     snapshot: &ClusterSnapshot,
     jobs: Option<Vec<Finding>>,
 ) -> Value {
-    let reports = reports(&snapshot.responses);
+    let reports = snapshot.reports();
     let has_jobs = jobs.is_some();
     let findings = diagnose(node, snapshot, jobs.unwrap_or_default());
     let (mut verdict, findings) = Verdict::new(findings, snapshot).to_json();
@@ -129,7 +98,7 @@ pub(super) fn cluster_json(
 }
 
 pub(super) async fn service_json(node: &Node, name: &str, snapshot: &ClusterSnapshot) -> Value {
-    let reports = reports(&snapshot.responses);
+    let reports = snapshot.reports();
     let mut instances = instance_rows(&reports);
     instances.retain(|instance| instance.service == name);
     let incidents = snapshot.incidents.iter().filter(|incident| incident.is_about(name));

@@ -148,10 +148,8 @@ pub(super) fn graph(rows: &[WorkRow], reports: &[NamedReport<'_>]) -> Vec<Value>
 /// handler.
 fn sources<'w>(work: &'w ClusterWork<'_>) -> BTreeSet<(&'static str, &'w str)> {
     let sources = work.nodes.iter().flat_map(|(node, report)| {
-        report
-            .sources
-            .iter()
-            .map(|source| source.as_deref().map_or(("node", *node), |it| ("service", it)))
+        let services = report.sources.iter().map(Option::as_deref);
+        services.map(|service| service.map_or(("node", *node), |name| ("service", name)))
     });
     sources.collect()
 }

@@ -17,7 +17,7 @@ use nebula::diagnostics::WorkKind;
 
 use super::subject::{Layer, Subject, Trouble, UnhealthyWork, service_of};
 use crate::rows::{ServiceCause, edges};
-use crate::survey::{ClusterSnapshot, reports};
+use crate::survey::ClusterSnapshot;
 
 /// What depends on what in one cluster.
 #[derive(Debug, Default)]
@@ -33,7 +33,7 @@ pub(super) struct Dependencies {
 
 impl Dependencies {
     pub(super) fn new(snapshot: &ClusterSnapshot) -> Self {
-        let reports = reports(&snapshot.responses);
+        let reports = snapshot.reports();
         let mut all = Self::default();
 
         let mut serve = |node: &str, service: &str| {

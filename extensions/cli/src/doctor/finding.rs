@@ -28,6 +28,10 @@ impl Finding {
         Self { subject, ..self }
     }
 
+    pub(super) fn problem_if(self, is_problem: bool) -> Self {
+        Self { is_problem, ..self }
+    }
+
     /// Marks the finding as ignored if its id, or the id of its check, is among `ids`.
     pub(super) fn apply_ignore_list(&mut self, ids: &[String]) {
         let names = [self.id, check_id(self.check)];
@@ -63,5 +67,5 @@ pub(super) fn problem(
     text: impl Into<String>,
     remedy: impl Into<String>,
 ) -> Finding {
-    Finding { is_problem: true, ..notice(id, text, remedy) }
+    notice(id, text, remedy).problem_if(true)
 }

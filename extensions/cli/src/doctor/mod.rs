@@ -202,7 +202,7 @@ pub(crate) fn print(findings: &[Finding]) -> CommandResult {
 }
 
 fn describe_cluster(target: &TargetCluster, snapshot: &ClusterSnapshot) -> String {
-    let live_nodes = snapshot.nodes.iter().filter(|node| node.is_live());
+    let live_nodes = snapshot.live_nodes();
     // The pods of one machine have different addresses.
     let machine = |node: &NodeRow| node.machine.clone().unwrap_or_else(|| node.host());
     let hosts = BTreeSet::from_iter(live_nodes.clone().map(machine));

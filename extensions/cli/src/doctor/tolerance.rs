@@ -6,7 +6,7 @@ use std::fmt;
 use super::traffic::calls::live_edges;
 use crate::output::{join_limited, pluralize};
 use crate::rows::{ServiceHealth, VoterRow, instance_rows};
-use crate::survey::{ClusterSnapshot, reports};
+use crate::survey::ClusterSnapshot;
 
 #[derive(Debug, Eq, PartialEq)]
 pub(super) struct Tolerance {
@@ -29,17 +29,15 @@ impl Tolerance {
 
 /// An unfinished membership change needs a majority of both the old and the new voters.
 fn voter_margin(voters: &[VoterRow]) -> Option<i64> {
-    let margins = (0..2).filter_map(|half| {
-        let members = voters.iter().filter(|it| it.state.has_vote() && !it.is_outside[half]);
-        let count = members.clone().count();
-        let voting = members.filter(|it| it.state.votes()).count();
-        (count > 0).then(|| voting as i64 - (count / 2 + 1) as i64)
+    let margins = VoterRow::groups(voters).map(|members| {
+        let voting = members.iter().filter(|voter| voter.state.votes()).count();
+        voting as i64 - (members.len() / 2 + 1) as i64
     });
     margins.min()
 }
 
 fn service_margins(snapshot: &ClusterSnapshot) -> Vec<(&str, i64)> {
-    let instances = instance_rows(&reports(&snapshot.responses));
+    let instances = instance_rows(&snapshot.reports());
     let edges = live_edges(snapshot);
     let failing = edges.iter().filter(|edge| edge.failure().or(edge.ejecting_error()).is_some());
     let failing = failing.filter_map(|it| Some((&*it.calls.service, it.calls.node.as_deref()?)));

@@ -23,7 +23,7 @@ use self::cli_files::{check_lost_revocations, check_omitted};
 use super::finding::{Finding, notice, passed, problem};
 use super::ids::FindingId;
 use crate::output::{join_limited, pluralize};
-use crate::survey::{ClusterSnapshot, reports};
+use crate::survey::ClusterSnapshot;
 
 /// The members by name. Unresponsive nodes have no status.
 #[derive(Clone)]
@@ -210,7 +210,7 @@ pub(super) fn ca_expiry_remedy(name: &str) -> Option<&'static str> {
 /// certificates that the members have seen.
 fn check_leaf_expiry(snapshot: &ClusterSnapshot, members: &Members<'_>) -> Option<Finding> {
     let mut due = Vec::new();
-    for (_, report) in reports(&snapshot.responses) {
+    for (_, report) in snapshot.reports() {
         let peers = report.trust.iter().flat_map(|status| status.hidden_peers.iter().flatten());
         let leaves = peers.map(|(_, peer)| peer).filter(|peer| peer.id.role == Role::Leaf);
         due.extend(leaves.flat_map(|leaf| leaf.expiring_in_chain(report.time)));

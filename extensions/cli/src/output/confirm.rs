@@ -4,7 +4,7 @@ use std::io;
 
 use tokio::sync::oneshot;
 
-use crate::error::{CommandError, CommandResult};
+use crate::error::{CommandResult, not_run};
 
 /// Prompts on the terminal, and fails with the `consequence` unless the answer is yes.
 pub(crate) async fn confirm(question: &str, consequence: &str) -> CommandResult {
@@ -22,5 +22,5 @@ pub(crate) async fn confirm(question: &str, consequence: &str) -> CommandResult 
         // Ctrl-c and ctrl-d leave the cursor on the line of the prompt.
         None => eprintln!(),
     }
-    Err(CommandError::NotRun(format!("cancelled; {consequence}")))
+    Err(not_run(format!("cancelled; {consequence}")))
 }

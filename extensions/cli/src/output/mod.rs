@@ -37,13 +37,6 @@ pub(crate) enum Output {
     Table,
 }
 
-impl Output {
-    /// Uses the format that the flags select. Without flags, prints tables only on a terminal.
-    pub(crate) fn new(json: bool, table: bool) -> Self {
-        if json || !table && !io::stdout().is_terminal() { Self::Json } else { Self::Table }
-    }
-}
-
 /// Prints a table. In a narrow terminal, the `optional` columns are dropped in the given order.
 pub(crate) fn table(
     headings: &[&str],
@@ -331,12 +324,17 @@ pub(crate) fn size(bytes: u64) -> String {
 }
 
 /// Joins the first `max` names and counts the rest.
-pub(crate) fn join_limited(names: &[impl AsRef<str>], max: usize) -> String {
-    let shown = names.iter().take(max).map(AsRef::as_ref).collect::<Vec<_>>().join(", ");
-    match names.len().saturating_sub(max) {
-        0 => shown,
-        more => format!("{shown} and {more} more"),
+pub(crate) fn join_limited(names: impl IntoIterator<Item: AsRef<str>>, max: usize) -> String {
+    let mut names = names.into_iter();
+    let shown = Vec::from_iter(names.by_ref().take(max).map(|name| name.as_ref().to_owned()));
+    match names.count() {
+        0 => shown.join(", "),
+        more => format!("{} and {more} more", shown.join(", ")),
     }
+}
+
+pub(crate) fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 /// Pluralizes: `1 node`, `2 nodes`.

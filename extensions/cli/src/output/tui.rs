@@ -8,7 +8,7 @@ use ratatui::{DefaultTerminal, Frame};
 use tokio::sync::mpsc;
 use tokio::time::{MissedTickBehavior, interval};
 
-use crate::error::{CommandError, CommandResult};
+use crate::error::{CommandResult, not_run};
 
 /// Redraw interval when no key is pressed.
 const REDRAW_INTERVAL: Duration = Duration::from_secs(1);
@@ -19,13 +19,11 @@ const INPUT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// `draw` receives each key press once.
 pub(crate) async fn run(mut draw: impl FnMut(&mut Frame<'_>, Option<KeyCode>)) -> CommandResult {
     let mut terminal = ratatui::try_init().map_err(|error| {
-        CommandError::NotRun(format!(
-            "cannot initialize the terminal: {error}; use `--json` instead"
-        ))
+        not_run(format!("cannot initialize the terminal: {error}; use `--json` instead"))
     })?;
     let result = event_loop(&mut terminal, &mut draw).await;
     ratatui::restore();
-    result.map_err(|error| CommandError::NotRun(format!("cannot draw to the terminal: {error}")))
+    result.map_err(|error| not_run(format!("cannot draw to the terminal: {error}")))
 }
 
 async fn event_loop(

@@ -3,6 +3,7 @@
 use nebula::keyed::ObjectReport;
 use serde::Serialize;
 
+use super::services::instances;
 use super::{NamedReport, millis};
 
 /// Maximum number of actors to show.
@@ -34,17 +35,10 @@ impl ActorRow {
 }
 
 /// The busiest actors in `reports`, optionally for one service only.
-pub(crate) fn actor_rows(
-    reports: &[NamedReport<'_>],
-    service_filter: Option<&str>,
-) -> Vec<ActorRow> {
+pub(crate) fn actor_rows(reports: &[NamedReport<'_>], filter: Option<&str>) -> Vec<ActorRow> {
     let mut rows = Vec::new();
-    for (node, report) in reports {
-        for service in report
-            .services
-            .iter()
-            .filter(|it| service_filter.is_none_or(|service_filter| service_filter == it.name))
-        {
+    for (node, service) in instances(reports) {
+        if filter.is_none_or(|wanted| wanted == service.name) {
             let actors = service.objects.iter().flat_map(|actors| &actors.busiest);
             rows.extend(actors.map(|actor| ActorRow::new(&service.name, node, actor)));
         }

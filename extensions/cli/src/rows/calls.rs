@@ -1,12 +1,11 @@
 //! Rows for per-method call statistics and for failed calls.
 
-use std::borrow::Cow;
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use nebula::diagnostics::{
-    FailedCall, FailureCause, NodeReport, OutgoingCalls, WorkKind, WorkReport, is_internal_service,
+    FailureCause, NodeReport, Symptom, WorkKind, WorkReport, is_internal_service,
 };
 use serde::Serialize;
 
@@ -46,7 +45,7 @@ pub(crate) struct RunningRow {
 }
 
 /// The failed calls of a method that share one cause.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Default, Serialize)]
 pub(crate) struct FailureRow {
     /// Age of the latest failure.
     pub(crate) age_ms: u64,
@@ -60,54 +59,54 @@ pub(crate) struct FailureRow {
     pub(crate) node: String,
     /// The full error message of the latest failure.
     pub(crate) error: String,
+    /// Keeps different failures with one cause apart. Empty if whole calls have failed.
+    #[serde(skip)]
+    label: String,
 }
 
 /// The busiest methods, aggregated over `reports`, optionally for one service only.
-pub(crate) fn method_rows(
-    reports: &[NamedReport<'_>],
-    service_filter: Option<&str>,
-) -> Vec<MethodRow> {
-    let mut rows = BTreeMap::<(&str, &str), MethodRow>::new();
+pub(crate) fn method_rows(reports: &[NamedReport<'_>], filter: Option<&str>) -> Vec<MethodRow> {
+    let mut rows = BTreeMap::<_, MethodRow>::new();
     for (_, report) in reports {
         let seconds = report.window.as_secs_f64().max(1.0);
-        let is_shown = |service| {
-            service_filter
-                .map_or(!is_internal_service(service), |service_filter| service_filter == service)
-        };
-        for method in report.methods.iter().filter(|method| is_shown(&method.service)) {
+        for method in report.methods.iter().filter(|method| is_shown(&method.service, filter)) {
             let row = rows.entry((&method.service, &method.method)).or_insert_with(|| MethodRow {
                 service: method.service.clone(),
                 method: method.method.clone(),
                 ..MethodRow::default()
             });
+
             row.per_second += method.calls as f64 / seconds;
             row.failed_per_second += method.failed as f64 / seconds;
+            row.errors_per_second += method.errors as f64 / seconds;
             row.failed = row.failed.saturating_add(method.failed);
             row.refused = row.refused.saturating_add(method.refused);
-            row.p99_us = row.p99_us.max(micros(method.p99));
-            row.errors_per_second += method.errors as f64 / seconds;
             row.running = row.running.saturating_add(method.running);
+
+            // Percentiles cannot be merged, so the slowest node stands for all.
+            row.p99_us = row.p99_us.max(micros(method.p99));
             row.oldest_ms = row.oldest_ms.max(millis(method.oldest));
         }
     }
+
     let mut rows: Vec<_> = rows.into_values().collect();
     rows.sort_by(|a, b| b.per_second.total_cmp(&a.per_second));
     rows.truncate(MAX_ROWS);
     rows
 }
 
+/// Internal services are shown only if the filter names them.
+fn is_shown(service: &str, filter: Option<&str>) -> bool {
+    filter.map_or(!is_internal_service(service), |wanted| wanted == service)
+}
+
 /// The methods with running calls, oldest first, optionally for one service only.
-pub(crate) fn running_rows(
-    reports: &[NamedReport<'_>],
-    service_filter: Option<&str>,
-) -> Vec<RunningRow> {
+pub(crate) fn running_rows(reports: &[NamedReport<'_>], filter: Option<&str>) -> Vec<RunningRow> {
+    let is_wanted = |service: &str| filter.is_none_or(|wanted| wanted == service);
     let mut rows = Vec::new();
     for (node, report) in reports {
-        let methods = report
-            .methods
-            .iter()
-            .filter(|it| service_filter.is_none_or(|service_filter| service_filter == it.service));
-        rows.extend(methods.filter(|method| method.running > 0).map(|method| RunningRow {
+        let running = report.methods.iter().filter(|method| method.running > 0);
+        rows.extend(running.filter(|method| is_wanted(&method.service)).map(|method| RunningRow {
             service: method.service.clone(),
             method: method.method.clone(),
             node: (*node).to_owned(),
@@ -115,110 +114,115 @@ pub(crate) fn running_rows(
             oldest_ms: millis(method.oldest),
         }));
     }
+
     rows.sort_by_key(|row| Reverse((row.oldest_ms, row.running)));
     rows.truncate(MAX_ROWS);
     rows
 }
 
-/// Calls of one node that failed for one cause.
-struct Failures<'r> {
-    service: &'r str,
-    method: &'r str,
-    cause: String,
-    /// Keeps different failures with one cause apart.
-    discriminator: String,
-    count: u64,
-    age: Duration,
-    error: Cow<'r, str>,
+impl FailureRow {
+    /// A row for the calls of one node.
+    fn new(node: &str, service: &str, method: &str, cause: &str) -> Self {
+        Self {
+            service: service.to_owned(),
+            method: format!("{service}.{method}"),
+            cause: cause.replace('_', " "),
+            nodes: vec![node.to_owned()],
+            node: node.to_owned(),
+            ..Self::default()
+        }
+    }
+
+    /// Sets the number of failures, and the age and the message of the latest.
+    fn with_failures(self, count: u64, age: Duration, error: &str) -> Self {
+        // The method has its own column.
+        let error = truncate(error.trim_prefix(&format!("`{}`: ", self.method)), 1000);
+        Self { count, age_ms: millis(age), error, ..self }
+    }
+
+    /// Adds the row of one node. The rows of a node must be added consecutively.
+    fn merge(&mut self, other: &Self) {
+        self.count = self.count.saturating_add(other.count);
+        if self.nodes.last() != Some(&other.node) {
+            self.nodes.push(other.node.clone());
+        }
+        if other.age_ms <= self.age_ms {
+            self.age_ms = other.age_ms;
+            self.error.clone_from(&other.error);
+        }
+    }
 }
 
-fn unicast_failures(report: &NodeReport) -> impl Iterator<Item = Failures<'_>> {
-    report.failed_calls.iter().map(|FailedCall { age, service, method, error, cause, .. }| {
-        let cause = cause.replace('_', " ");
-        let discriminator = String::new();
-        Failures { service, method, cause, discriminator, count: 1, age: *age, error: error.into() }
-    })
+/// The unicast and multicast calls that have failed as a whole.
+fn call_failures(node: &str, report: &NodeReport) -> Vec<FailureRow> {
+    let mut rows = Vec::new();
+    for call in &report.failed_calls {
+        let row = FailureRow::new(node, &call.service, &call.method, &call.cause);
+        rows.push(row.with_failures(1, call.age, &call.error));
+    }
+
+    for work in report.work.iter().filter(|work| work.kind == WorkKind::Multicast) {
+        let (service, method) = work.name.rsplit_once('.').unwrap_or_default();
+        for (cause, count) in &work.recent.failures {
+            let row = FailureRow::new(node, service, method, cause);
+            let example = work.examples.iter().find(|example| example.outcome == *cause);
+            let details = example.map(|example| format!(": {}", example.error));
+            let error = format!("multicast call, {}{}", row.cause, details.unwrap_or_default());
+            rows.push(row.with_failures(*count, work.since_failure.unwrap_or_default(), &error));
+        }
+    }
+    rows
 }
 
-fn multicasts(report: &NodeReport) -> impl Iterator<Item = &WorkReport> {
-    report.work.iter().filter(|it| it.kind == WorkKind::Multicast)
-}
-
-fn multicast_failures(work: &WorkReport) -> impl Iterator<Item = Failures<'_>> {
-    let (service, method) = work.name.rsplit_once('.').unwrap_or_default();
-    work.recent.failures.iter().map(move |(cause, count)| {
-        let example = work.examples.iter().find(|it| it.outcome == *cause);
-        let cause = cause.replace('_', " ");
-        let details = example.map(|it| format!(": {}", it.error)).unwrap_or_default();
-        let error = format!("multicast call, {cause}{details}").into();
-        let (count, age) = (*count, work.since_failure.unwrap_or_default());
-        Failures { service, method, cause, discriminator: String::new(), count, age, error }
-    })
-}
-
-/// The failed attempts of multicast calls, and the method errors that are not routine. A failed
-/// attempt of a unicast call is retried, or else fails the call.
+/// The failed attempts of multicast calls, and the method errors that are not routine.
 fn edge_failures<'r>(
     edge: Edge<'r>,
-    is_multicast: bool,
+    report: &NodeReport,
     failing: &FailingWork<'r>,
-) -> impl Iterator<Item = Failures<'r>> + use<'r> {
-    let OutgoingCalls { service, method, node, errors, unanswered, last_failure, .. } = edge.calls;
-    let attempt = last_failure.as_ref();
-    let attempt = attempt.filter(|it| is_multicast && it.cause != FailureCause::Cancelled);
-    let attempts = attempt.map(|last| (last, *unanswered, "multicast attempt".to_owned()));
-    let place = node.as_ref().map(|node| format!(" on {node}")).unwrap_or_default();
-    let errors = failing.error(&edge).map(|last| (last, *errors, format!("method error{place}")));
-    attempts.into_iter().chain(errors).filter(|it| it.1 > 0).map(move |(last, count, label)| {
-        let (cause, age) = (cause_name(last.cause).to_owned(), last.age);
-        let error = format!("{label}: {}", last.message).into();
-        Failures { service, method, cause, discriminator: label, count, age, error }
-    })
+) -> Vec<FailureRow> {
+    let calls = edge.calls;
+    let row = |label: String, count: u64, last: &Symptom| {
+        let row = FailureRow::new(edge.from, &calls.service, &calls.method, cause_name(last.cause));
+        let error = format!("{label}: {}", last.message);
+        FailureRow { label, ..row.with_failures(count, last.age, &error) }
+    };
+    let mut rows = Vec::new();
+
+    // A failed attempt of a unicast call is retried, or else fails the call.
+    let is_multicast =
+        |work: &WorkReport| work.kind == WorkKind::Multicast && work.name == edge.method();
+    if let Some(last) = &calls.last_failure
+        && last.cause != FailureCause::Cancelled
+        && calls.unanswered > 0
+        && report.work.iter().any(is_multicast)
+    {
+        rows.push(row("multicast attempt".to_owned(), calls.unanswered, last));
+    }
+
+    if let Some(last) = failing.error(&edge).filter(|_| calls.errors > 0) {
+        let place = calls.node.as_ref().map(|node| format!(" on {node}")).unwrap_or_default();
+        rows.push(row(format!("method error{place}"), calls.errors, last));
+    }
+    rows
 }
 
 /// The latest failed outgoing calls in `reports`, newest first, optionally for one service only.
-pub(crate) fn failure_rows(
-    reports: &[NamedReport<'_>],
-    service_filter: Option<&str>,
-) -> Vec<FailureRow> {
+pub(crate) fn failure_rows(reports: &[NamedReport<'_>], filter: Option<&str>) -> Vec<FailureRow> {
     let failing = FailingWork::new(reports);
-    let is_shown =
-        |service| service_filter.map_or(!is_internal_service(service), |it| it == service);
-    let mut rows = BTreeMap::<_, FailureRow>::new();
+    let mut merged = BTreeMap::<_, FailureRow>::new();
     for &(node, report) in reports {
-        let mut all = Vec::from_iter(unicast_failures(report));
-        all.extend(multicasts(report).flat_map(multicast_failures));
-        let multicast_names = BTreeSet::from_iter(multicasts(report).map(|work| &work.name));
+        let mut rows = call_failures(node, report);
         for edge in edges(&[(node, report)]) {
-            all.extend(edge_failures(edge, multicast_names.contains(&edge.method()), &failing));
+            rows.extend(edge_failures(edge, report, &failing));
         }
-        for failures in all.into_iter().filter(|it| is_shown(it.service)) {
-            let Failures { service, cause, discriminator, count, age, error, .. } = failures;
-            let method = format!("{service}.{}", failures.method);
-            // Strip the method name from the error, since it has its own column.
-            let error = error.trim_prefix(&format!("`{method}`: "));
-            let key = (method.clone(), cause.clone(), discriminator);
-            let row = rows.entry(key).or_insert_with(|| FailureRow {
-                age_ms: u64::MAX,
-                count: 0,
-                service: service.to_owned(),
-                method,
-                cause,
-                nodes: Vec::new(),
-                node: node.to_owned(),
-                error: String::new(),
-            });
-            row.count = row.count.saturating_add(count);
-            if row.nodes.last().is_none_or(|last| last != node) {
-                row.nodes.push(node.to_owned());
-            }
-            if millis(age) <= row.age_ms {
-                row.age_ms = millis(age);
-                row.error = truncate(error, 1000);
-            }
+
+        for row in rows.into_iter().filter(|row| is_shown(&row.service, filter)) {
+            let key = (row.method.clone(), row.cause.clone(), row.label.clone());
+            merged.entry(key).and_modify(|known| known.merge(&row)).or_insert(row);
         }
     }
-    let mut rows: Vec<_> = rows.into_values().collect();
+
+    let mut rows: Vec<_> = merged.into_values().collect();
     rows.sort_by_key(|row| row.age_ms);
     rows.truncate(MAX_ROWS);
     rows

@@ -76,9 +76,7 @@ pub(crate) fn incident_rows(
                 millis(incident.last) <= row.first_ms.saturating_add(MERGE_WINDOW_MS)
             };
             match rows[first_row..].last_mut() {
-                Some(row) if is_close(row) => {
-                    row.add(node, incident);
-                }
+                Some(row) if is_close(row) => row.add(node, incident),
                 _ => rows.push(IncidentRow {
                     nodes: vec![node.to_owned()],
                     ..IncidentRow::from_incident(incident)
@@ -135,12 +133,7 @@ fn is_startup_noise(incident: &Incident) -> bool {
 
 /// Whether incidents of this kind are recorded periodically while the condition persists.
 fn is_ongoing(kind: IncidentKind) -> bool {
-    use IncidentKind::{
-        AbandonedWriterIds, CertificateExpiring, CertificateFlawed, DhtNotReplicated, HubIsolated,
-        LoopbackAddress, MissingImport, NoRelay, NoSeed, PolicyFlawed, PolicyMissing, Provisional,
-        ReadinessOverdue, ReloadFailed, SameKey, ServiceFailed, SilentSeed, Storage, SyncOverdue,
-        UnpublishedExport, UnscopedEvents, VoterStopped, VoterWaits,
-    };
+    use IncidentKind::*;
     matches!(
         kind,
         NoRelay

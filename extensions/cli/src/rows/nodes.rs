@@ -303,11 +303,8 @@ impl NodeRow {
 }
 
 fn roles(is_relay: bool, is_voter: bool) -> Vec<ClusterRole> {
-    is_relay
-        .then_some(ClusterRole::Relay)
-        .into_iter()
-        .chain(is_voter.then_some(ClusterRole::Voter))
-        .collect()
+    let roles = [is_relay.then_some(ClusterRole::Relay), is_voter.then_some(ClusterRole::Voter)];
+    roles.into_iter().flatten().collect()
 }
 
 impl fmt::Display for MemberState {

@@ -111,7 +111,7 @@ pub(crate) struct InstanceRow {
 }
 
 pub(crate) fn instance_rows(reports: &[NamedReport<'_>]) -> Vec<InstanceRow> {
-    let row = |(node, service): (&str, &ServiceReport)| InstanceRow {
+    let rows = instances(reports).map(|(node, service)| InstanceRow {
         service: service.name.clone(),
         node: node.to_owned(),
         state: service.state.clone(),
@@ -122,11 +122,11 @@ pub(crate) fn instance_rows(reports: &[NamedReport<'_>]) -> Vec<InstanceRow> {
         max_concurrent: service.max_concurrent,
         queue: service.queue,
         objects: service.objects.as_ref().map(|objects| (objects.count, objects.max_objects)),
-    };
-    instances(reports).map(row).collect()
+    });
+    rows.collect()
 }
 
-fn instances<'r>(
+pub(super) fn instances<'r>(
     reports: &[NamedReport<'r>],
 ) -> impl Iterator<Item = (&'r str, &'r ServiceReport)> {
     reports.iter().flat_map(|(node, report)| report.services.iter().map(|service| (*node, service)))
@@ -136,9 +136,8 @@ fn instances<'r>(
 pub(crate) fn served_rows(node: &Node) -> Vec<ServiceRow> {
     let mut services = BTreeMap::<_, ServiceRow>::new();
     for name in node.cluster().services().into_iter().filter(|name| !is_internal_service(name)) {
-        for instance in
-            node.cluster().instances(&name).into_iter().filter(|instance| !instance.local)
-        {
+        let instances = node.cluster().instances(&name).into_iter();
+        for instance in instances.filter(|instance| !instance.local) {
             let key = (name.clone(), instance.version.clone());
             let row = services.entry(key).or_insert_with(|| ServiceRow {
                 service: name.clone(),
@@ -303,10 +302,9 @@ fn collect_stats<'r>(
         by_service.entry(&service.name).or_default().instances.push((node, service));
     }
     for departed in departures {
-        departed
-            .services
-            .iter()
-            .for_each(|name| by_service.entry(name).or_default().departed.push(departed));
+        for name in &departed.services {
+            by_service.entry(name).or_default().departed.push(departed);
+        }
     }
     by_service.retain(|name, _| !is_internal_service(name));
     by_service

@@ -93,7 +93,7 @@ pub(crate) fn check_complete(missing_hubs: &BTreeMap<String, String>) -> Result<
         return Ok(());
     }
     let hubs = missing_hubs.iter().map(|(hub, reason)| format!("the hub {hub} {reason}"));
-    Err(format!("the list of leaves is incomplete: {}", join_limited(&Vec::from_iter(hubs), 8)))
+    Err(format!("the list of leaves is incomplete: {}", join_limited(hubs, 8)))
 }
 
 /// Returns some methods of the service if only leaves are known to provide it.

@@ -8,8 +8,6 @@ pub(crate) mod jobs;
 mod leaves;
 mod providers;
 mod rosters;
-#[cfg(test)]
-pub(crate) mod samples;
 mod snapshot;
 mod traces;
 
@@ -36,7 +34,7 @@ pub(crate) use self::rosters::{ColocatedMajority, may_be_quorum, rosters};
 pub(crate) use self::snapshot::{Attempts, CliTrust, ClusterSnapshot};
 pub(crate) use self::traces::ClusterSamples;
 use crate::error::message_without_advice;
-use crate::output::{join_limited, note};
+use crate::output::{join_limited, note, pluralize};
 use crate::rows::{NamedReport, VoterRow, remote_nodes, voter_rows};
 
 /// Maximum number of nodes queried concurrently.
@@ -116,6 +114,14 @@ pub(crate) async fn query_voters(node: &Node) -> (Vec<VoterRow>, Result<Vec<Held
         Err(_) => Err("the voters have no leader".to_owned()),
     };
     (voters, locks)
+}
+
+/// Says how many nodes have sent no report, on stderr.
+pub(crate) fn note_missing_reports(responses: &[ReportResponse]) {
+    let missing = responses.iter().filter(|response| response.report.is_err()).count();
+    if missing > 0 {
+        note(&format!("no response from {}", pluralize(missing, "node")));
+    }
 }
 
 /// The successful reports among `responses`.
@@ -210,3 +216,64 @@ pub(crate) fn watch_departures(node: &Node) -> watch::Receiver<Vec<Departure>> {
 
 /// Node reports that take longer are omitted.
 pub(crate) const REPORTS_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Test fixtures for types that only nebula can construct.
+#[cfg(test)]
+pub(crate) mod samples {
+    use std::time::{Duration, SystemTime};
+
+    use nebula::diagnostics::{Departure, NodeReport};
+    use nebula::nodes::NodeId;
+    use serde_json::{Value, json};
+
+    use super::ReportResponse;
+
+    pub(crate) fn seconds(seconds: u64) -> Value {
+        json!({ "secs": seconds, "nanos": 0 })
+    }
+
+    fn with<T: serde::de::DeserializeOwned>(mut value: Value, fields: Value) -> T {
+        let Value::Object(fields) = fields else { panic!("no fields: {fields}") };
+        value.as_object_mut().unwrap().extend(fields);
+        serde_json::from_value(value).unwrap()
+    }
+
+    /// The report of an idle node, with `fields` overridden.
+    pub(crate) fn report(fields: Value) -> NodeReport {
+        let quiet = json!({
+            "time": SystemTime::now(), "window": seconds(30), "methods": [], "refused_calls": {},
+            "failed_calls": [], "events": [], "refused_peers": [], "incidents": [],
+        });
+        with(quiet, fields)
+    }
+
+    pub(crate) fn response(name: &str, fields: Value) -> ReportResponse {
+        let id = NodeId::from_bytes([0; 32]);
+        let report = Ok(report(fields));
+        ReportResponse {
+            id,
+            name: name.into(),
+            report,
+            elapsed: Duration::ZERO,
+            received_at: SystemTime::now(),
+        }
+    }
+
+    /// A node lost on machine `h2` a minute ago, with `fields` overridden.
+    pub(crate) fn departure(name: &str, fields: Value) -> Departure {
+        let lost = json!({
+            "name": name, "id": NodeId::from_bytes([1; 32]), "ago": seconds(60), "has_left": false,
+            "addr": "10.0.0.2:9443", "needed_relay": false, "machine": "h2", "tags": [], "services": [],
+            "was_relay": false, "was_voter": false, "uptime": seconds(600), "is_forgotten": false,
+        });
+        with(lost, fields)
+    }
+
+    /// An incident that began `first` seconds ago and last occurred `last` seconds ago.
+    pub(crate) fn incident(kind: &str, subject: &str, (first, last): (u64, u64)) -> Value {
+        json!({
+            "kind": kind, "subject": subject, "detail": "why", "first": seconds(first),
+            "last": seconds(last), "count": 3,
+        })
+    }
+}

@@ -4,7 +4,7 @@ use nebula::extend::NodeExt as _;
 use nebula::{CallError, Node};
 
 use super::has_hubs;
-use crate::error::CommandError;
+use crate::error::{CommandError, not_run};
 use crate::output::join_limited;
 use crate::rows::NodeRow;
 use crate::values::MethodName;
@@ -21,22 +21,18 @@ pub(crate) async fn no_provider_error(
     let departures = node.cluster().history().await.departures;
     let former_providers =
         departures.iter().filter(|departure| departure.services.iter().any(|name| name == service));
-    CommandError::NotRun(
-        match former_providers.min_by_key(|departure| departure.ago).map(NodeRow::departed) {
-            Some(last) => {
-                let name = &last.name;
-                let state = last.state_text();
-                let location = last.location();
-                format!(
-                    "`{service}` has no node; its last provider was {name} at {location} ({state})"
-                )
-            }
-            None if has_hubs(node) => {
-                format!("{error}\n`nebula nodes --leaves` shows the services of leaves")
-            }
-            None => error.to_string(),
-        },
-    )
+    if let Some(last) =
+        former_providers.min_by_key(|departure| departure.ago).map(NodeRow::departed)
+    {
+        let (name, location, state) = (&last.name, last.location(), last.state_text());
+        return not_run(format!(
+            "`{service}` has no node; its last provider was {name} at {location} ({state})"
+        ));
+    }
+
+    let hint =
+        if has_hubs(node) { "\n`nebula nodes --leaves` shows the services of leaves" } else { "" };
+    not_run(format!("{error}{hint}"))
 }
 
 /// Returns an error if no node serves the method. The name may be a typo, so the error suggests
@@ -63,5 +59,5 @@ pub(crate) async fn unknown_method_error(node: &Node, name: &MethodName) -> Opti
     let MethodName { service, method } = name;
     let known = join_limited(&methods, 20);
     let text = format!("`{service}` has no method `{method}`; available methods: {known}");
-    (!methods.contains(method)).then_some(CommandError::NotRun(text))
+    (!methods.contains(method)).then_some(not_run(text))
 }

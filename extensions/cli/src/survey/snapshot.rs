@@ -24,7 +24,8 @@ use super::{
     query_all, query_voters, reports, voters_or_departed,
 };
 use crate::rows::{
-    IncidentRow, NodeRow, ServiceRow, VoterRow, incident_rows, node_rows, served_rows, service_rows,
+    IncidentRow, NamedReport, NodeRow, ServiceRow, VoterRow, incident_rows, node_rows, served_rows,
+    service_rows,
 };
 
 /// Maximum time for the CLI to learn that a node has left.
@@ -128,33 +129,33 @@ impl ClusterSnapshot {
         let nodes = node_rows(node, &history.departures);
         let snapshot = Self::new(nodes, served_rows(node), responses, history, voters);
 
-        let cli = CliTrust {
+        let cli = Some(CliTrust {
             id: node.id(),
             status: node.trust().status(),
             revocations: node.trust().revocations(),
             private_revocations: node.trust().private_revocations(),
             omitted: omitted_members(node),
             issuers: BTreeMap::new(),
-        };
+        });
 
         // The listing fails only if there is no hub.
         let leaves = leaves.unwrap_or_default().with_lost_hubs(&snapshot.departures);
         let services = snapshot.services.iter().map(|row| &*row.service).collect();
-        let reports = reports(&snapshot.responses);
+        let reports = snapshot.reports();
         let rosters = rosters(node, services, &reports).await;
         let colocated = colocated_majorities(node, &rosters, &reports);
         let in_flight = calls_in_flight(node, &snapshot).await;
 
-        Self {
-            leaves,
-            locks,
-            rosters,
-            colocated,
-            topology_count,
-            cli: Some(cli),
-            in_flight,
-            ..snapshot
-        }
+        Self { leaves, locks, rosters, colocated, topology_count, cli, in_flight, ..snapshot }
+    }
+
+    /// The reports of the nodes that have responded.
+    pub(crate) fn reports(&self) -> Vec<NamedReport<'_>> {
+        reports(&self.responses)
+    }
+
+    pub(crate) fn live_nodes(&self) -> impl Iterator<Item = &NodeRow> + Clone {
+        self.nodes.iter().filter(|node| node.is_live())
     }
 
     /// Fills in `CliTrust::issuers` from the CLI's certificate directory.

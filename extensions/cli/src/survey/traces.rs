@@ -45,7 +45,7 @@ impl ClusterSamples {
 
     pub(crate) fn describe_missing(&self) -> Option<String> {
         let (_, reason) = self.missing.first_key_value()?;
-        let nodes = join_limited(&Vec::from_iter(self.missing.keys()), 4);
+        let nodes = join_limited(self.missing.keys(), 4);
         Some(truncate(&format!("cannot fetch the samples of {nodes}: {reason}"), 600))
     }
 }

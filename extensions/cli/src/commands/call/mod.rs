@@ -20,7 +20,9 @@ use serde_json::Value;
 
 use self::arguments::parse;
 use crate::cli::CallCommand;
-use crate::error::{CommandError, CommandResult, command_error, message_without_advice};
+use crate::error::{
+    CommandError, CommandResult, command_error, message_without_advice, not_run, usage,
+};
 use crate::output::{self, Output};
 use crate::survey::{leaf_methods, no_provider_error, unknown_method_error};
 use crate::values::MethodName;
@@ -45,22 +47,12 @@ pub(crate) async fn call(node: &Node, call: &CallCommand, output: Output) -> Com
 
     let mut request = with_headers(node.call_json(&name.service, &name.method, arguments), call);
 
-    // `None` without a description, in which case `--key` is not checked.
-    let is_keyed = service.as_ref().map(|service| service.keyed && !is_for_leaves);
-    let service_name = &name.service;
-    match (&call.key, is_keyed) {
-        (None, Some(true)) => {
-            let advice =
-                format!("`{service_name}` is a keyed service; select an actor with `--key KEY`");
-            return Err(CommandError::Usage(advice));
-        }
-        (Some(_), Some(false)) => {
-            return Err(CommandError::Usage(format!(
-                "`{service_name}` is not a keyed service; omit `--key`"
-            )));
-        }
-        (Some(key), _) => request = request.header(KEY_HEADER, key),
-        (None, _) => {}
+    // Without a description, `--key` is not checked.
+    if let Some(service) = &service {
+        check_key(call, service.keyed && !is_for_leaves)?;
+    }
+    if let Some(key) = &call.key {
+        request = request.header(KEY_HEADER, key);
     }
 
     request = with_options(request, call);
@@ -80,20 +72,12 @@ pub(crate) async fn call(node: &Node, call: &CallCommand, output: Output) -> Com
 
     let returns_stream = method.is_some_and(|method| method.returns_stream);
     if call.multicast.is_multicast() && returns_stream {
-        let advice =
-            "cannot call a method that returns a stream on many nodes; select one with `--on`";
-        return Err(CommandError::Usage(advice.to_owned()));
+        return Err(usage(
+            "cannot call a method that returns a stream on many nodes; select one with `--on`",
+        ));
     }
-
-    // No member serves the service, but a bridge offers it from other clusters.
-    let is_remote_only = !is_for_leaves
-        && node.cluster().instances(service_name).is_empty()
-        && !node.cluster().instances(&any_cluster(service_name)).is_empty();
-    if call.multicast.is_multicast() && is_remote_only {
-        return Err(CommandError::NotRun(format!(
-            "`{service_name}` is available only in other clusters; to call each of them, name \
-             `{service_name}@*`"
-        )));
+    if call.multicast.is_multicast() && !is_for_leaves {
+        check_not_remote_only(node, &name.service)?;
     }
 
     if call.multicast.dry_run || call.multicast.is_multicast() {
@@ -118,10 +102,31 @@ pub(crate) async fn call(node: &Node, call: &CallCommand, output: Output) -> Com
     Ok(())
 }
 
-pub(crate) fn with_headers<'a, V: Wire>(
-    request: RawCall<'a, V>,
-    call: &CallCommand,
-) -> RawCall<'a, V> {
+/// Fails unless `--key` is given exactly if the service is keyed.
+fn check_key(call: &CallCommand, is_keyed: bool) -> CommandResult {
+    let service = &call.method.service;
+    match (&call.key, is_keyed) {
+        (None, true) => {
+            Err(usage(format!("`{service}` is a keyed service; select an actor with `--key KEY`")))
+        }
+        (Some(_), false) => Err(usage(format!("`{service}` is not a keyed service; omit `--key`"))),
+        _ => Ok(()),
+    }
+}
+
+/// Fails if no member serves the service, but a bridge offers it from other clusters.
+fn check_not_remote_only(node: &Node, service: &str) -> CommandResult {
+    let is_served = |name: &str| !node.cluster().instances(name).is_empty();
+    if !is_served(service) && is_served(&any_cluster(service)) {
+        return Err(not_run(format!(
+            "`{service}` is available only in other clusters; to call each of them, name \
+             `{service}@*`"
+        )));
+    }
+    Ok(())
+}
+
+fn with_headers<'a, V: Wire>(request: RawCall<'a, V>, call: &CallCommand) -> RawCall<'a, V> {
     call.headers.iter().fold(request, |request, (name, value)| request.header(name, value))
 }
 
@@ -153,12 +158,12 @@ async fn describe_on_members(
         described => described.ok(),
     };
 
-    let methods = service.iter().flat_map(|service| &service.methods);
-    let method = methods.into_iter().find(|method| method.name == name.method);
+    let lacks_method = service
+        .as_ref()
+        .is_some_and(|service| service.methods.iter().all(|method| method.name != name.method));
 
     // During a deployment, only some nodes may have the method.
-    let is_unknown = service.is_some()
-        && method.is_none()
+    let is_unknown = lacks_method
         && node.call_raw(&name.service, &name.method, Value::Null).available_nodes().is_empty();
     if is_unknown && let Some(error) = unknown_method_error(node, name).await {
         return Err(error);

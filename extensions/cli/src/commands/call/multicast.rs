@@ -15,7 +15,7 @@ use self::results::Results;
 use self::rollout::Rollout;
 use self::targets::Targets;
 use crate::cli::{CallCommand, MulticastOptions, QuorumSize};
-use crate::error::{CommandError, CommandResult};
+use crate::error::{CommandError, CommandResult, not_run, usage};
 use crate::output::{self, Output, join_limited, natural_order, pluralize};
 use crate::survey::check_complete;
 use crate::values::MethodName;
@@ -34,14 +34,14 @@ pub(crate) async fn call(
     if options.require_all && command.method.service.ends_with("@*") {
         let advice =
             "`--require-all` cannot check other clusters; use `--quorum` with their number";
-        return Err(CommandError::Usage(advice.into()));
+        return Err(usage(advice));
     }
     if is_for_leaves
         && matches!(options.quorum, Some(QuorumSize::Majority))
         && command.among().is_empty()
     {
         let advice = "hubs do not know the offline leaves, so `--quorum majority` needs `--among` or `--among-file`";
-        return Err(CommandError::NotRun(advice.into()));
+        return Err(not_run(advice));
     }
     let mut targets = if is_for_leaves {
         Targets::leaves(&request).await
@@ -58,9 +58,7 @@ pub(crate) async fn call(
         let mut missing = targets.missing.clone();
         missing.extend((1..=targets.roster.unnamed).map(|it| format!("(declared replica {it})")));
         report_missing(&missing, targets.max_names(), options).map_err(|text| {
-            CommandError::NotRun(format!(
-                "{text}; the method did not run, because of `--require-all`"
-            ))
+            not_run(format!("{text}; the method did not run, because of `--require-all`"))
         })?;
     }
     let positions = BTreeMap::from_iter(
@@ -116,13 +114,10 @@ fn report_missing(
 }
 
 /// Lists the nodes that the call could go to.
-fn dry_run(
-    Targets { nodes, why, .. }: &Targets,
-    options: &MulticastOptions,
-    output: Output,
-) -> CommandResult {
+fn dry_run(targets: &Targets, options: &MulticastOptions, output: Output) -> CommandResult {
+    let nodes = &targets.nodes;
     if nodes.is_empty() {
-        return Err(CommandError::NotRun(why.clone()));
+        return Err(not_run(&targets.why));
     }
     if output == Output::Table {
         let count = pluralize(nodes.len(), "node");
@@ -148,7 +143,7 @@ async fn call_concurrently(
 ) -> CommandResult {
     let options = &command.multicast;
     let call = request.multicast();
-    let not_run = |error: &dyn std::fmt::Display| Err(CommandError::NotRun(error.to_string()));
+
     // `None` if every node has to succeed.
     let is_quorum_reached = match options.quorum {
         Some(size) => {
@@ -169,11 +164,11 @@ async fn call_concurrently(
                 }
                 Err(QuorumError::NoTarget(report)) if !targets.are_leaves => {
                     let MethodName { service, method } = &command.method;
-                    return not_run(&format!(
+                    return Err(not_run(format!(
                         "{report}; `nebula why {service}.{method}` shows why nodes are excluded"
-                    ));
+                    )));
                 }
-                Err(error) => return not_run(&error),
+                Err(error) => return Err(not_run(error)),
             }
         }
         None if options.first => match call.first().await {
@@ -181,12 +176,12 @@ async fn call_concurrently(
             Err(FirstError::NoSuccess(entries)) => {
                 results.add_all(entries).map(|()| Some(false))?
             }
-            Err(error) => return not_run(&error),
+            Err(error) => return Err(not_run(error)),
         },
         None => results.add_stream(call.stream()).await.map(|()| None)?,
     };
     if results.names.is_empty() {
-        return not_run(&targets.why);
+        return Err(not_run(&targets.why));
     }
     results.print_groups()?;
     results.result(is_quorum_reached)

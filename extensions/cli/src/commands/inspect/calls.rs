@@ -4,13 +4,13 @@
 use nebula::Node;
 use serde_json::json;
 
-use crate::error::{CommandError, CommandResult};
-use crate::output::{self, Output, age, join_limited, latency, pluralize, truncate};
+use crate::error::{CommandResult, not_run};
+use crate::output::{self, Output, age, join_limited, latency, truncate};
 use crate::rows::{
     NamedReport, NodeRow, edges, failure_rows, instance_rows, method_rows, micros, node_rows,
     remote_nodes, running_rows, wait_for_metrics,
 };
-use crate::survey::{query, query_all, reports};
+use crate::survey::{note_missing_reports, query, query_all, reports};
 
 /// Maximum number of outgoing edges in the table of one node.
 const MAX_EDGES: usize = 20;
@@ -18,12 +18,7 @@ const MAX_EDGES: usize = 20;
 pub(crate) async fn calls(node: &Node, service: Option<&str>, output: Output) -> CommandResult {
     let responses = query_all(node).await;
     let reports = reports(&responses);
-    if reports.len() < responses.len() {
-        eprintln!(
-            "nebula: no response from {}",
-            pluralize(responses.len() - reports.len(), "node")
-        );
-    }
+    note_missing_reports(&responses);
     let running = running_rows(&reports, service);
     let failed = failure_rows(&reports, service);
     if output == Output::Json {
@@ -70,10 +65,8 @@ pub(crate) async fn node_details(node: &Node, name: &str, output: Output) -> Com
     let (rows, other_rows): (Vec<_>, Vec<_>) =
         node_rows(node, &history.departures).into_iter().partition(|row| row.name == name);
     if rows.is_empty() {
-        let known_names = join_limited(&Vec::from_iter(other_rows.iter().map(|row| &row.name)), 12);
-        return Err(CommandError::NotRun(format!(
-            "no node is named {name}; known nodes: {known_names}"
-        )));
+        let known_names = join_limited(other_rows.iter().map(|row| &row.name), 12);
+        return Err(not_run(format!("no node is named {name}; known nodes: {known_names}")));
     }
     for row in rows {
         let response = responses.iter().find(|response| response.id.to_string() == row.id);

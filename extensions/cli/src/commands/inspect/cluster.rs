@@ -8,11 +8,11 @@ use nebula::{CallError, Node};
 use serde_json::{Value, json};
 
 use crate::error::{CommandResult, request_error};
-use crate::output::{self, Output, age, join_limited, pluralize};
+use crate::output::{self, Output, age, join_limited};
 use crate::rows::{
     MemberState, NodeRow, incident_rows, node_rows, served_rows, service_rows, wait_for_metrics,
 };
-use crate::survey::{leaf_methods, no_provider_error, query_all, reports};
+use crate::survey::{leaf_methods, no_provider_error, note_missing_reports, query_all, reports};
 
 /// Maximum number of lost nodes whose services are listed below the table.
 const MAX_LOST_NODE_NOTES: usize = 10;
@@ -69,7 +69,7 @@ pub(crate) async fn nodes(node: &Node, scope: ListScope, output: Output) -> Comm
     }
     left.sort_by_key(|node| node.gone_seconds);
     let names = left.iter().map(|node| format!("{} {}", node.name, node.state_text()));
-    output::text(&format!("{} (`--all` lists them)", join_limited(&Vec::from_iter(names), 2)))
+    output::text(&format!("{} (`--all` lists them)", join_limited(names, 2)))
 }
 
 pub(crate) async fn services(node: &Node, scope: ListScope, output: Output) -> CommandResult {
@@ -114,12 +114,7 @@ pub(crate) async fn history(
         u128::from(it.last_ms) <= since.as_millis() && subject.is_none_or(is_about)
     });
     incidents.reverse();
-    if reports.len() < responses.len() {
-        eprintln!(
-            "nebula: no response from {}",
-            pluralize(responses.len() - reports.len(), "node")
-        );
-    }
+    note_missing_reports(&responses);
     if output == Output::Json {
         return output::json(&json!(incidents), output);
     }

@@ -9,7 +9,7 @@ use serde_json::json;
 use tokio::time::sleep;
 
 use crate::commands::admin::require_admin;
-use crate::error::{CommandError, CommandResult, request_error};
+use crate::error::{CommandError, CommandResult, request_error, usage};
 use crate::output::{self, Output, join_limited, truncate};
 use crate::rows::{event_rows, remote_nodes};
 use crate::survey::{query_all, reports};
@@ -50,7 +50,7 @@ pub(crate) async fn follow(
     output: Output,
 ) -> CommandResult {
     if let Some(Err(error)) = key.map(str::parse::<Pattern>) {
-        return Err(CommandError::Usage(format!("invalid `--key`: {error}")));
+        return Err(usage(format!("invalid `--key`: {error}")));
     }
     require_admin(node, "events")?;
     tokio::select! {

@@ -7,7 +7,7 @@ use serde_json::json;
 
 use crate::cli::KeysCommand;
 use crate::commands::admin::require_admin;
-use crate::error::{CommandError, CommandResult, request_error};
+use crate::error::{CommandResult, not_run, request_error};
 use crate::output::{self, Output, age, pluralize, truncate};
 use crate::rows::{ActorRow, sort_actors};
 use crate::survey::{MAX_CONCURRENT_QUERIES, no_provider_error};
@@ -19,14 +19,12 @@ pub(crate) async fn keys(node: &Node, command: &KeysCommand, output: Output) -> 
             return Err(no_provider_error(node, service, &error).await);
         }
         Ok(described) if !described.keyed => {
-            return Err(CommandError::NotRun(format!(
-                "cannot list actors: `{service}` is not keyed"
-            )));
+            return Err(not_run(format!("cannot list actors: `{service}` is not keyed")));
         }
         _ => {}
     }
     if let Some(clusters) = remote_clusters(node, service) {
-        return Err(CommandError::NotRun(format!(
+        return Err(not_run(format!(
             "cannot list actors: `{service}` is behind a bridge; run `nebula keys` in the \
              cluster {clusters}"
         )));

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use nebula::{Node, Selector};
 use serde_json::json;
 
-use crate::error::{CommandError, CommandResult};
+use crate::error::{CommandError, CommandResult, not_run};
 use crate::output::{self, Output, age, join_limited, latency};
 use crate::survey::{LeafList, LeafRow, check_complete, count_leaves, has_hubs};
 
@@ -22,7 +22,7 @@ pub(crate) async fn list(
     let list = list.map_err(|error| {
         let lost = LeafList::default().with_lost_hubs(&history.departures).missing_hubs;
         let lost = check_complete(&lost).err().filter(|_| !has_hubs(node));
-        CommandError::NotRun(lost.unwrap_or_else(|| format!("cannot list the leaves: {error}")))
+        not_run(lost.unwrap_or_else(|| format!("cannot list the leaves: {error}")))
     })?;
     let LeafList { rows, missing_hubs, .. } = list.with_lost_hubs(&history.departures);
     let printed = match output {
@@ -49,8 +49,8 @@ fn print_table(mut rows: Vec<LeafRow>, limit: usize) -> CommandResult {
             leaf.hub.clone(),
             age(leaf.attached_seconds),
             latency(leaf.round_trip_us.unwrap_or_default()),
-            join_limited(&Vec::from_iter(&leaf.tags), 8),
-            join_limited(&Vec::from_iter(services), 8),
+            join_limited(&leaf.tags, 8),
+            join_limited(services, 8),
         ]
     };
     let headings = ["LEAF", "STATE", "HUB", "ATTACHED", "RTT", "TAGS", "SERVICES"];

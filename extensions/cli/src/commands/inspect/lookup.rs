@@ -4,13 +4,13 @@ use nebula::Node;
 use nebula::dht::{DhtError, Provider};
 use serde_json::{Value, json};
 
-use crate::error::{CommandError, CommandResult, usage};
-use crate::output::{self, Output};
+use crate::error::{CommandError, CommandResult, not_run, usage};
+use crate::output::{self, Output, hex};
 
 pub(crate) async fn lookup(node: &Node, key: &str, output: Output) -> CommandResult {
     let found = node.dht().lookup_fresh(key).await.map_err(|error| match error {
         DhtError::KeyLength(_) => usage(error),
-        _ => CommandError::NotRun(error.to_string()),
+        _ => not_run(error),
     })?;
     let mut providers = found.to_vec();
     providers.sort_by(|a, b| output::natural_order(&a.name, &b.name));
@@ -47,8 +47,4 @@ fn to_row(provider: &Provider) -> Vec<String> {
     let metadata = &provider.metadata;
     let text = str::from_utf8(metadata).map_or_else(|_| format!("0x{}", hex(metadata)), Into::into);
     vec![provider.name.clone(), provider.node.short(), text]
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }

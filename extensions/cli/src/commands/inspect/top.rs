@@ -2,7 +2,7 @@
 
 mod work;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use nebula::Node;
@@ -30,6 +30,8 @@ const TOTALS_WIDTH: u16 = 40;
 
 /// A node's report, or why there is none.
 type ReportResult = Result<NodeReport, String>;
+/// The report that has arrived last, with the id of its node.
+type LatestReport = Arc<Mutex<Option<(String, ReportResult)>>>;
 
 /// The columns: heading, width, and the minimum terminal width for showing the column.
 const COLUMNS: [(&str, u16, u16); 12] = [
@@ -259,7 +261,7 @@ fn report_lines(report: &NodeReport, height: usize) -> Vec<Line<'static>> {
 
 /// Runs the view until the user quits.
 pub(crate) async fn top(node: &Node) -> CommandResult {
-    let reports = Arc::new(Mutex::new(BTreeMap::<String, ReportResult>::new()));
+    let latest = LatestReport::default();
     let mut top = TopView::new();
     let mut last_query = None;
     let mut work = None;
@@ -283,24 +285,24 @@ pub(crate) async fn top(node: &Node) -> CommandResult {
             && let Some(id) = &selected
             && last_query.replace((id.clone(), second / 2)) != Some((id.clone(), second / 2))
         {
-            query(node, id, &reports);
+            query(node, id, &latest);
         }
-        let reports = reports.lock();
-        top.draw(frame, &nodes, selected.and_then(|id| reports.get(&id)));
+
+        let latest = latest.lock();
+        let report = latest.as_ref().filter(|(id, _)| Some(id) == selected.as_ref());
+        top.draw(frame, &nodes, report.map(|(_, report)| report));
     };
     run(draw).await
 }
 
 /// Requests a node's report in the background.
-fn query(node: &Node, id: &str, reports: &Arc<Mutex<BTreeMap<String, ReportResult>>>) {
+fn query(node: &Node, id: &str, latest: &LatestReport) {
     let Ok(id) = id.parse::<NodeId>() else { return };
     let node = node.clone();
-    let reports = Arc::clone(reports);
+    let latest = Arc::clone(latest);
     tokio::spawn(async move {
         let report = node.cluster().report(id).await.map_err(|error| error.to_string());
-        let mut reports = reports.lock();
-        reports.retain(|cached_id, _| *cached_id == id.to_string());
-        reports.insert(id.to_string(), report);
+        *latest.lock() = Some((id.to_string(), report));
     });
 }
 

@@ -29,7 +29,9 @@ pub(crate) async fn trace(node: &Node, trace: &TraceContext, output: Output) -> 
     }
     let advice = "to record all of a request, use `nebula call --trace` or the HTTP header `nebula-trace: record`";
     match (rows.is_empty(), found.describe_missing()) {
-        (true, Some(missing)) => return Err(CommandError::not_run(missing, found.is_denied)),
+        (true, Some(missing)) => {
+            return Err(CommandError::not_run_or_denied(missing, found.is_denied));
+        }
         (true, None) => {
             return Err(CommandError::Failed(format!(
                 "no node holds this trace: nodes keep only a sample of slow and failed work; {advice}"

@@ -8,14 +8,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use nebula::diagnostics::IncidentKind;
+use nebula::diagnostics::{Departure, IncidentKind};
 use nebula::extend::bridging::any_cluster;
-use nebula::extend::inspect;
+use nebula::extend::inspect::{self, ServiceRoster};
 use nebula::{Node, Selector};
 use serde_json::json;
 use tokio::time::timeout;
 
-use crate::error::{CommandError, CommandResult};
+use crate::error::{CommandResult, not_run};
 use crate::output::{self, Output};
 use crate::rows::{NodeRow, failing_providers, quorums, remote_nodes};
 use crate::survey::{
@@ -70,97 +70,111 @@ pub(crate) async fn why(
         None => node.why(&method.service, &method.method),
     };
 
-    let Candidates { eligible, overloaded, mut excluded } =
-        classify(report.nodes(), &responses, method, stays_local);
-
-    // Former providers and absent members of the roster are listed too.
-    let departed =
-        history.departures.iter().filter(|departed| departed.services.contains(&method.service));
-    for row in departed.map(NodeRow::departed) {
-        excluded.retain(|(name, _)| *name != row.name);
-        excluded.push((row.name.clone(), format!("former provider; {}", row.state_text())));
-    }
-    for (member, state, _) in &roster.members {
-        if !eligible.contains(member) && excluded.iter().all(|(name, _)| name != member) {
-            excluded.push((member.clone(), state.description().to_owned()));
-        }
-    }
+    let mut found = classify(report.nodes(), &responses, method, stays_local);
+    found.add_absent(&history.departures, &roster, &method.service);
 
     // Without an eligible node, the command fails if the method is unknown, or if the selector in
     // its contract excludes all providers.
-    let mut method_error =
-        if eligible.is_empty() { unknown_method_error(node, method).await } else { None };
-    if let Some(selector) = from_contract.as_ref().filter(|_| eligible.is_empty()) {
-        let text = format!("no provider of {name} matches its contract's selector `{selector}`");
-        let has_provider = !providers.is_empty();
-        method_error = method_error.or(has_provider.then_some(CommandError::NotRun(text)));
+    let mut method_error = None;
+    if found.eligible.is_empty() {
+        method_error = unknown_method_error(node, method).await.or_else(|| {
+            let selector = from_contract.as_ref().filter(|_| !providers.is_empty())?;
+            Some(not_run(format!(
+                "no provider of {name} matches its contract's selector `{selector}`"
+            )))
+        });
     }
 
-    let mut failing = failing_providers(&reports(&responses), &name, None);
-    failing.retain(|node, _| eligible.iter().any(|name| name == node));
+    let reports = reports(&responses);
+    found.failing = failing_providers(&reports, &name, None);
+    found.failing.retain(|node, _| found.eligible.iter().any(|name| name == node));
 
     if output == Output::Json {
-        let others =
-            excluded.iter().map(|(node, reason)| json!({ "node": node, "reason": reason }));
-        let others: Vec<_> = others.collect();
-        let value = json!({
-            "method": name, "can_be_asked": eligible, "overloaded": overloaded, "others": others,
-            "selector": on.map(Selector::to_string), "failing": failing,
-        });
-        output::json(&value, output)?;
-    } else {
-        let count = remote_nodes(node).len();
-        let scope =
-            from_contract.map(|selector| format!(", whose contract has the selector `{selector}`"));
-        let scope = scope.unwrap_or_default();
-        output::text(&format!(
-            "{} of {count} nodes are eligible for {name}{scope}",
-            eligible.len()
-        ))?;
+        found.print_json(&name, on)?;
+        return method_error.map_or(Ok(()), Err);
+    }
 
-        let eligible = eligible.into_iter().map(|node| {
-            if overloaded.contains(&node) {
-                (node, "eligible, but overloaded and shedding load".to_owned())
-            } else if let Some(cause) = failing.get(&*node) {
-                (node, format!("eligible, but failing: {cause}"))
-            } else {
-                (node, "eligible".to_owned())
-            }
-        });
-        let rows = eligible.chain(excluded).map(|(node, reason)| vec![node, reason]);
-        output::table(&["NODE", "REASON"], &[], rows)?;
+    let (eligible, count) = (found.eligible.len(), remote_nodes(node).len());
+    let scope =
+        from_contract.map(|selector| format!(", whose contract has the selector `{selector}`"));
+    let scope = scope.unwrap_or_default();
+    output::text(&format!("{eligible} of {count} nodes are eligible for {name}{scope}"))?;
+    found.print_table()?;
 
-        let is_called =
-            quorums(&reports(&responses)).any(|(_, quorum)| quorum.service == method.service);
-        // The majority is shown only for a service that may be called by quorum.
-        if (roster.has_count() && !roster.resyncs) || is_called {
-            let (required, total) = (roster.required(), roster.total);
-            let absences = roster.absences.map(|text| format!("; {text}")).unwrap_or_default();
-            output::text(&format!("a majority is {required} of {total}{absences}"))?;
-        }
+    // The majority is shown only for a service that may be called by quorum.
+    let is_called = quorums(&reports).any(|(_, quorum)| quorum.service == method.service);
+    if (roster.has_count() && !roster.resyncs) || is_called {
+        let (required, total) = (roster.required(), roster.total);
+        let absences = roster.absences.map(|text| format!("; {text}")).unwrap_or_default();
+        output::text(&format!("a majority is {required} of {total}{absences}"))?;
     }
     method_error.map_or(Ok(()), Err)
 }
 
 /// The names of the nodes in the view, by what a call would do with them.
 #[derive(Default)]
-struct Candidates {
+struct Candidates<'r> {
     eligible: Vec<String>,
     /// The eligible nodes that are shedding load.
     overloaded: Vec<String>,
+    /// The eligible nodes on which the method is failing, each with the cause.
+    failing: BTreeMap<&'r str, &'static str>,
     /// Each with its reason.
     excluded: Vec<(String, String)>,
+}
+
+impl Candidates<'_> {
+    /// Adds the former providers of a service, and the absent members of its roster.
+    fn add_absent(&mut self, departures: &[Departure], roster: &ServiceRoster, service: &String) {
+        let Self { eligible, excluded, .. } = self;
+        let former = departures.iter().filter(|departed| departed.services.contains(service));
+        for row in former.map(NodeRow::departed) {
+            excluded.retain(|(name, _)| *name != row.name);
+            excluded.push((row.name.clone(), format!("former provider; {}", row.state_text())));
+        }
+
+        for (member, state, _) in &roster.members {
+            if !eligible.contains(member) && excluded.iter().all(|(name, _)| name != member) {
+                excluded.push((member.clone(), state.description().to_owned()));
+            }
+        }
+    }
+
+    fn print_json(&self, method: &str, on: Option<&Selector>) -> CommandResult {
+        let others =
+            self.excluded.iter().map(|(node, reason)| json!({ "node": node, "reason": reason }));
+        let value = json!({
+            "method": method, "can_be_asked": self.eligible, "overloaded": self.overloaded,
+            "others": Vec::from_iter(others), "selector": on.map(Selector::to_string),
+            "failing": self.failing,
+        });
+        output::json(&value, Output::Json)
+    }
+
+    fn print_table(self) -> CommandResult {
+        let eligible = self.eligible.into_iter().map(|node| {
+            if self.overloaded.contains(&node) {
+                (node, "eligible, but overloaded and shedding load".to_owned())
+            } else if let Some(cause) = self.failing.get(&*node) {
+                (node, format!("eligible, but failing: {cause}"))
+            } else {
+                (node, "eligible".to_owned())
+            }
+        });
+        let rows = eligible.chain(self.excluded).map(|(node, reason)| vec![node, reason]);
+        output::table(&["NODE", "REASON"], &[], rows)
+    }
 }
 
 /// Splits `nodes` into eligible and excluded ones. Each is a name with the reason that the CLI's
 /// client gives, which is replaced if the node's report has a more precise one. `responses` must be
 /// sorted by name. With `stays_local`, bridges are excluded.
-fn classify<'a>(
+fn classify<'a, 'r>(
     nodes: impl Iterator<Item = (&'a str, &'a str)>,
     responses: &[ReportResponse],
     method: &MethodName,
     stays_local: bool,
-) -> Candidates {
+) -> Candidates<'r> {
     let name = format!("{}.{}", method.service, method.method);
     let mut found = Candidates::default();
     for (peer, reason) in nodes {
@@ -216,27 +230,21 @@ async fn why_leaves(
         inspect::leaf_targets(&on.into_iter().fold(call, |call, selector| call.on(selector))).await;
 
     let eligible = Vec::from_iter(targets.nodes.iter().map(|leaf| leaf.name.to_string()));
-    let others = Vec::from_iter(targets.missing.iter().map(|name| {
+    let excluded = Vec::from_iter(targets.missing.iter().map(|name| {
         let hub = targets.missing_hubs.get(name).map(|reason| format!("is a hub that {reason}"));
         (name.clone(), hub.unwrap_or_else(|| "is offline, or lacks the method".to_owned()))
     }));
 
+    let mut found = Candidates { eligible, excluded, ..Candidates::default() };
     if output == Output::Json {
-        let others = others.iter().map(|(node, reason)| json!({ "node": node, "reason": reason }));
-        let value = json!({
-            "method": name, "can_be_asked": eligible, "overloaded": [], "others": Vec::from_iter(others),
-            "selector": on.map(Selector::to_string), "failing": {},
-        });
-        output::json(&value, output)?;
+        found.print_json(&name, on)?;
     } else {
-        output::text(&format!("leaves that are eligible for {name}: {}", eligible.len()))?;
-        let eligible =
-            eligible.into_iter().take(MAX_LISTED_LEAVES).map(|leaf| (leaf, "eligible".into()));
-        let rows = eligible.chain(others).map(|(node, reason)| vec![node, reason]);
-        output::table(&["NODE", "REASON"], &[], rows)?;
+        output::text(&format!("leaves that are eligible for {name}: {}", found.eligible.len()))?;
+        found.eligible.truncate(MAX_LISTED_LEAVES);
+        found.print_table()?;
     }
 
-    targets.why.map_or(Ok(()), |why| Err(CommandError::NotRun(why.to_string())))
+    targets.why.map_or(Ok(()), |why| Err(not_run(why)))
 }
 
 async fn is_keyed_and_imported(node: &Node, service: &str) -> bool {

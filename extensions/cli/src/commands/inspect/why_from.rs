@@ -4,7 +4,7 @@ use nebula::diagnostics::RouteCandidate;
 use nebula::{Node, Selector};
 use serde_json::json;
 
-use crate::error::{CommandError, CommandResult, message_without_advice};
+use crate::error::{CommandResult, message_without_advice, not_run};
 use crate::output::{self, Output, join_limited, latency};
 use crate::rows::{failing_providers, remote_nodes};
 use crate::survey::{REPORTS_TIMEOUT, query_within, reports};
@@ -20,8 +20,8 @@ pub(crate) async fn why_from(
     let name = format!("{}.{}", method.service, method.method);
     let nodes = remote_nodes(node);
     let Some(caller) = nodes.iter().find(|other| other.name() == from) else {
-        let known = join_limited(&Vec::from_iter(nodes.iter().map(|other| other.name())), 12);
-        return Err(CommandError::NotRun(format!("no live node is named {from}; nodes: {known}")));
+        let known = join_limited(nodes.iter().map(|other| other.name()), 12);
+        return Err(not_run(format!("no live node is named {from}; nodes: {known}")));
     };
     let (view, report, responses) = tokio::join!(
         node.cluster().route_view(caller.id(), &method.service, &method.method, on),
@@ -30,7 +30,7 @@ pub(crate) async fn why_from(
     );
     let view = view.map_err(|error| {
         let error = message_without_advice(&error);
-        CommandError::NotRun(format!("cannot get the view of {from}: {error}"))
+        not_run(format!("cannot get the view of {from}: {error}"))
     })?;
     let mut reports = reports(&responses);
     // The caller's report may take longer than the others are awaited.

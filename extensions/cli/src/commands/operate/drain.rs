@@ -19,9 +19,9 @@ use tokio::time::{sleep, timeout};
 use self::quorums::Quorum;
 use crate::cli;
 use crate::commands::admin::require_admin;
-use crate::error::{CommandError, CommandResult, request_error};
+use crate::error::{CommandError, CommandResult, not_run, request_error};
 use crate::output::{self, Output, join_limited};
-use crate::rows::{NodeRow, remote_nodes};
+use crate::rows::{MemberState, NodeRow, remote_nodes};
 use crate::survey::{query_all, reports};
 
 /// How long `forget` waits for an unresponsive node to leave the membership.
@@ -48,17 +48,17 @@ async fn drain_with(
     if !options.force {
         let without_other_provider = services_without_other_provider(node, &selected).await;
         if !without_other_provider.is_empty() {
-            let names = join_limited(&Vec::from_iter(selected.iter().map(NodeInfo::name)), 8);
+            let names = join_limited(selected.iter().map(NodeInfo::name), 8);
             let (serves, it) =
                 if selected.len() == 1 { ("serves", "it") } else { ("serve", "them") };
             let services = join_limited(&without_other_provider, 8);
             let text =
                 format!("only {names} {serves} {services}; add `--force` to drain {it} anyway");
-            return Err(CommandError::NotRun(text));
+            return Err(not_run(text));
         }
         guarded = quorums::check(node, &selected, is_interactive).await?;
     }
-    change_each(node, &selected, true, async |peer| {
+    change_each(node, &selected, MemberState::Drained, async |peer| {
         if !guarded.is_empty() {
             withdraw(node, peer, &guarded, options.timeout.min(RECHECK_DELAY)).await?;
         }
@@ -79,7 +79,7 @@ async fn withdraw(
     let name = peer.name();
     let failures = node.cluster().resume(peer.id()).await.unwrap_or_else(|it| vec![it.to_string()]);
     Err(if failures.is_empty() {
-        CommandError::NotRun(format!("{loss}, so {name} was resumed; drain one replica at a time"))
+        not_run(format!("{loss}, so {name} was resumed; drain one replica at a time"))
     } else {
         CommandError::MayHaveRun(format!("{loss}; cannot resume {name}: {}", failures.join("; ")))
     })
@@ -89,7 +89,7 @@ async fn withdraw(
 async fn change_each(
     node: &Node,
     selected: &[NodeInfo],
-    expect_drained: bool,
+    expected: MemberState,
     change: impl AsyncFn(&NodeInfo) -> CommandResult,
 ) -> CommandResult {
     for (done, peer) in selected.iter().enumerate() {
@@ -104,7 +104,7 @@ async fn change_each(
             }
         }
     }
-    join_all(selected.iter().map(|peer| wait_until_visible(node, peer, expect_drained))).await;
+    join_all(selected.iter().map(|peer| wait_until_visible(node, peer, expected))).await;
     Ok(())
 }
 
@@ -129,7 +129,8 @@ async fn drain_one(
 
 /// Waits briefly until the new state is visible to later commands. The state propagates with the
 /// load metrics.
-async fn wait_until_visible(node: &Node, peer: &NodeInfo, expect_drained: bool) {
+async fn wait_until_visible(node: &Node, peer: &NodeInfo, expected: MemberState) {
+    let expect_drained = expected == MemberState::Drained;
     let is_visible =
         |peer: NodeInfo| peer.runtime().is_some_and(|it| it.is_drained == expect_drained);
     let visible = async {
@@ -166,7 +167,8 @@ pub(crate) async fn resume(
     output: Output,
 ) -> CommandResult {
     let selected = select(node, nodes)?;
-    change_each(node, &selected, false, async |peer| resume_one(node, peer, output).await).await
+    change_each(node, &selected, MemberState::Up, async |peer| resume_one(node, peer, output).await)
+        .await
 }
 
 async fn resume_one(node: &Node, peer: &NodeInfo, output: Output) -> CommandResult {
@@ -195,7 +197,7 @@ pub(crate) async fn forget(node: &Node, names: &[String], output: Output) -> Com
     match failures.len() {
         0 => Ok(()),
         count if count < names.len() => Err(CommandError::Partial(failures.join("; "))),
-        _ => Err(CommandError::NotRun(failures.join("; "))),
+        _ => Err(not_run(failures.join("; "))),
     }
 }
 
@@ -210,7 +212,7 @@ async fn forget_one(node: &Node, name: &str, output: Output) -> CommandResult {
         } else {
             "no lost node has this name; see `nebula nodes`"
         };
-        return Err(CommandError::NotRun(format!("cannot forget {name}: {reason}")));
+        return Err(not_run(format!("cannot forget {name}: {reason}")));
     }
     print(name, "forgotten", output)?;
     if departures.iter().any(|departure| departure.name == name && departure.was_voter) {
@@ -221,7 +223,7 @@ async fn forget_one(node: &Node, name: &str, output: Output) -> CommandResult {
 
 pub(crate) async fn reclaim(node: &Node, output: Output) -> CommandResult {
     let reclaimed = node.reclaim_writer_ids().await;
-    let count = reclaimed.map_err(|error| CommandError::NotRun(error.to_string()))?;
+    let count = reclaimed.map_err(not_run)?;
     match output {
         Output::Json => output::json(&json!({ "reclaimed": count }), output),
         Output::Table => output::line(&format!("writer ids reclaimed: {count}")),
@@ -255,7 +257,7 @@ async fn wait_until_departed(node: &Node, name: &str) -> CommandResult {
             "the node is unresponsive, but still a member of the cluster; see `nebula doctor`"
         }
     };
-    Err(CommandError::NotRun(format!("cannot forget {name}: {reason}")))
+    Err(not_run(format!("cannot forget {name}: {reason}")))
 }
 
 fn print(name: &str, state: &str, output: Output) -> CommandResult {
@@ -273,7 +275,7 @@ fn select(node: &Node, nodes: &cli::NodeSelection) -> Result<Vec<NodeInfo>, Comm
     let mut matching = remote_nodes(node);
     matching.retain(|peer| peer.matches(selector));
     if matching.is_empty() {
-        Err(CommandError::NotRun(format!("no live node matches `{selector}`; see `nebula nodes`")))
+        Err(not_run(format!("no live node matches `{selector}`; see `nebula nodes`")))
     } else {
         Ok(matching)
     }
@@ -290,24 +292,22 @@ fn find(node: &Node, name: &str) -> Result<NodeInfo, CommandError> {
     match found[..] {
         [only] => Ok(only.clone()),
         [] => {
-            let names = join_limited(&Vec::from_iter(all.iter().map(NodeInfo::name)), 20);
-            Err(CommandError::NotRun(format!("unknown node {name}; live nodes: {names}")))
+            let names = join_limited(all.iter().map(NodeInfo::name), 20);
+            Err(not_run(format!("unknown node {name}; live nodes: {names}")))
         }
         _ => {
             let ids = found.iter().map(|peer| {
                 format!("{} ({} at {})", peer.id(), peer.name(), NodeRow::live(peer).location())
             });
-            let ids = join_limited(&Vec::from_iter(ids), 8);
-            Err(CommandError::NotRun(format!("ambiguous node name {name}; use a node id: {ids}")))
+            let ids = join_limited(ids, 8);
+            Err(not_run(format!("ambiguous node name {name}; use a node id: {ids}")))
         }
     }
 }
 
 fn admin_error(error: CallError) -> CommandError {
     match error {
-        CallError::NoProvider(_) => {
-            CommandError::NotRun(format!("the node is unreachable: {error}"))
-        }
+        CallError::NoProvider(_) => not_run(format!("the node is unreachable: {error}")),
         _ => request_error(&error),
     }
 }

@@ -14,9 +14,9 @@ use tokio::process::{Child, Command};
 use tokio::time::{Instant, sleep, timeout};
 
 use self::signals::{Signal, SignalListener};
+use super::voters::absent_voters_message;
 use crate::cli;
-use crate::commands::operate::voters::absent_voters_message;
-use crate::error::{CommandError, CommandResult};
+use crate::error::{CommandError, CommandResult, not_run, usage};
 
 /// Grace period for the child to exit when the lock is lost. Another node acquires the lock one
 /// second after the loss.
@@ -36,11 +36,10 @@ pub(crate) fn node_name() -> String {
 }
 
 pub(crate) async fn run(node: &Node, options: &cli::LockCommand) -> CommandResult {
-    let not_run = |text: String| CommandError::NotRun(text);
-    let mut signals = SignalListener::watch().map_err(|error| not_run(error.to_string()))?;
+    let mut signals = SignalListener::watch().map_err(not_run)?;
     let lock = tokio::select! {
         lock = acquire(node, options) => lock?,
-        _ = signals.next() => return Err(not_run("interrupted while waiting for the lock".into())),
+        _ = signals.next() => return Err(not_run("interrupted while waiting for the lock")),
     };
     let started = Instant::now();
     let mut process_tree = ProcessTree::start(&options.command, &lock)?;
@@ -92,12 +91,12 @@ async fn acquire(node: &Node, options: &cli::LockCommand) -> Result<Lock, Comman
         Err(LockError::Timeout { holder: holder @ Some(_), .. }) => holder,
         Err(error @ LockError::NoVoters) => {
             let reason = absent_voters_message(node).await.unwrap_or_else(|| error.to_string());
-            return Err(CommandError::NotRun(reason));
+            return Err(not_run(reason));
         }
         Err(error @ LockError::Denied { .. }) => {
             return Err(CommandError::Denied(error.to_string()));
         }
-        Err(error) => return Err(CommandError::NotRun(error.to_string())),
+        Err(error) => return Err(not_run(error)),
     };
     // Print only on a terminal: under cron, every machine except the holder would mail this
     // message.
@@ -127,9 +126,8 @@ struct ProcessTree {
 
 impl ProcessTree {
     fn start(command_line: &[std::ffi::OsString], lock: &Lock) -> Result<Self, CommandError> {
-        let (program, arguments) = command_line
-            .split_first()
-            .ok_or_else(|| CommandError::Usage("missing command to run".to_owned()))?;
+        let (program, arguments) =
+            command_line.split_first().ok_or_else(|| usage("missing command to run"))?;
         let mut command = Command::new(program);
         command.args(arguments).env("NEBULA_LOCK_TOKEN", lock.token().to_string());
         let has_group = cfg!(unix) && !io::stdin().is_terminal();
@@ -137,9 +135,9 @@ impl ProcessTree {
         if has_group {
             command.process_group(0);
         }
-        let child = command.spawn().map_err(|error| {
-            CommandError::NotRun(format!("cannot start `{}`: {error}", program.display()))
-        })?;
+        let child = command
+            .spawn()
+            .map_err(|error| not_run(format!("cannot start `{}`: {error}", program.display())))?;
         Ok(Self { group: child.id().filter(|_| has_group), child })
     }
 

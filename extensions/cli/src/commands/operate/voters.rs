@@ -10,7 +10,7 @@ use crate::cli::VotersCommand;
 use crate::commands::admin::classify_admin_error;
 use crate::doctor;
 use crate::doctor::cluster::voters::check_voters;
-use crate::error::{CommandError, CommandResult};
+use crate::error::{CommandError, CommandResult, not_run, usage};
 use crate::output::{self, Output, join_limited, size};
 use crate::rows::{VoterRow, incident_rows, voter_rows};
 use crate::survey::{REPORTS_TIMEOUT, query_voters, query_within, reports, voters_or_departed};
@@ -75,24 +75,21 @@ async fn change(node: &Node, command: &VotersCommand) -> CommandResult {
     let voters = Voters::of(node);
     let current = voter_rows(node).await;
     let members = current.iter().filter(|voter| voter.state.has_vote());
-    let mut names: Vec<_> = members.clone().map(|voter| voter.name.clone()).collect();
+
     match (command, VoterRow::no_majority_reason(&current)) {
-        _ if current.is_empty() => Err(CommandError::NotRun("no voter is running".to_owned())),
-        (VotersCommand::Recover { .. }, None) => Err(CommandError::NotRun(
+        _ if current.is_empty() => Err(not_run("no voter is running")),
+        (VotersCommand::Recover { .. }, None) => Err(not_run(
             "nothing to recover: a majority of the voters is available; remove or replace \
-             the others"
-                .to_owned(),
+             the others",
         )),
         (VotersCommand::Recover { force: false }, _) => {
             let (survivors, lost): (Vec<_>, Vec<_>) =
                 members.partition(|voter| voter.state.votes());
             let [survivors, lost] = [survivors, lost].map(|voters| match &voters[..] {
                 [] => "no voter".to_owned(),
-                _ => join_limited(&Vec::from_iter(voters.iter().map(|voter| &voter.name)), 8),
+                _ => join_limited(voters.iter().map(|voter| &voter.name), 8),
             });
-            Err(CommandError::Usage(format!(
-                "{survivors} would continue without {lost}.\n{RECOVERY_WARNING}"
-            )))
+            Err(usage(format!("{survivors} would continue without {lost}.\n{RECOVERY_WARNING}")))
         }
         (VotersCommand::Recover { force: true }, _) => {
             recover(node).await.map_err(command_error)?;
@@ -100,7 +97,7 @@ async fn change(node: &Node, command: &VotersCommand) -> CommandResult {
             node.cluster().held_locks().await.discard("the status that follows shows the outcome");
             Ok(())
         }
-        (_, Some(reason)) => Err(CommandError::NotRun(format!(
+        (_, Some(reason)) => Err(not_run(format!(
             "cannot change the voters without a majority: {reason}; if these voters are \
              permanently lost, run `nebula voters recover`"
         ))),
@@ -108,32 +105,40 @@ async fn change(node: &Node, command: &VotersCommand) -> CommandResult {
             voters.replace(old, new).await.map_err(command_error)
         }
         (VotersCommand::Add { nodes }, None) => {
-            names.retain(|name| !nodes.contains(name));
-            voters.set(names.iter().chain(nodes)).await.map_err(command_error)
+            let others = members.map(|voter| &voter.name).filter(|name| !nodes.contains(name));
+            voters.set(others.chain(nodes)).await.map_err(command_error)
         }
         (VotersCommand::Remove { nodes }, None) => {
-            if let Some(unknown) = nodes.iter().find(|name| !names.contains(name)) {
-                let text = format!(
-                    "cannot remove {unknown}: it is not among the voters {}",
-                    join_limited(&names, 8)
-                );
-                return Err(CommandError::NotRun(text));
-            }
-            names.retain(|name| !nodes.contains(name));
-            if names.is_empty() {
-                return Err(CommandError::NotRun("cannot remove the last voter".to_owned()));
-            }
-            // The rest could neither finish nor undo such a change.
-            let remaining = members.filter(|voter| names.contains(&voter.name));
-            let remaining = remaining.map(|it| VoterRow { is_outside: [false; 2], ..it.clone() });
-            if let Some(reason) = VoterRow::no_majority_reason(&Vec::from_iter(remaining)) {
-                return Err(CommandError::NotRun(format!(
-                    "cannot remove the voters: the rest would have no majority: {reason}"
-                )));
-            }
-            voters.set(names).await.map_err(command_error)
+            voters.set(remaining_names(&current, nodes)?).await.map_err(command_error)
         }
     }
+}
+
+/// The members that stay if the voters on these `nodes` are removed.
+fn remaining_names(current: &[VoterRow], nodes: &[String]) -> Result<Vec<String>, CommandError> {
+    let mut members =
+        Vec::from_iter(current.iter().filter(|voter| voter.state.has_vote()).cloned());
+    let is_member = |name: &String| members.iter().any(|voter| voter.name == *name);
+    if let Some(unknown) = nodes.iter().find(|name| !is_member(name)) {
+        let names = join_limited(members.iter().map(|voter| &voter.name), 8);
+        return Err(not_run(format!(
+            "cannot remove {unknown}: it is not among the voters {names}"
+        )));
+    }
+
+    members.retain(|voter| !nodes.contains(&voter.name));
+    if members.is_empty() {
+        return Err(not_run("cannot remove the last voter"));
+    }
+
+    // The rest could neither finish nor undo such a change.
+    members.iter_mut().for_each(|voter| voter.is_outside = [false; 2]);
+    if let Some(reason) = VoterRow::no_majority_reason(&members) {
+        return Err(not_run(format!(
+            "cannot remove the voters: the rest would have no majority: {reason}"
+        )));
+    }
+    Ok(members.into_iter().map(|voter| voter.name).collect())
 }
 
 /// Forces recovery. If the response is lost, checks the voters and retries unless they have
@@ -159,7 +164,7 @@ fn command_error(error: VoterError) -> CommandError {
         VoterError::Unconfirmed(_) => {
             CommandError::MayHaveRun(format!("{error}; see `nebula voters`"))
         }
-        _ => CommandError::NotRun(error.to_string()),
+        _ => not_run(error),
     }
 }
 
@@ -177,7 +182,7 @@ pub(crate) async fn absent_voters_message(node: &Node) -> Option<String> {
 
 /// Lists locks and singletons.
 pub(crate) async fn locks(node: &Node, output: Output) -> CommandResult {
-    let unavailable = |reason| CommandError::NotRun(format!("{reason}; see `nebula voters`"));
+    let unavailable = |reason| not_run(format!("{reason}; see `nebula voters`"));
     let (voters, locks) = query_voters(node).await;
     if let Some(reason) = denied_voters_message(node).filter(|_| voters.is_empty()) {
         return Err(CommandError::Denied(reason));
@@ -185,7 +190,7 @@ pub(crate) async fn locks(node: &Node, output: Output) -> CommandResult {
     if voters.is_empty()
         && let Some(reason) = absent_voters_message(node).await
     {
-        return Err(CommandError::NotRun(reason));
+        return Err(not_run(reason));
     }
     let locks = locks.map_err(unavailable)?;
     if output == Output::Json {

@@ -16,7 +16,7 @@ use crate::cli::BridgeCommand;
 use crate::connect::{
     CliCertificate, ClusterOptions, TargetCluster, default_listen_address, env_var, member_builder,
 };
-use crate::error::{CommandError, CommandResult, usage};
+use crate::error::{CommandError, CommandResult, not_run, usage};
 
 const COOKIE_VARIABLE: &str = "NEBULA_OUTER_COOKIE";
 const ACCEPTED_COOKIE_VARIABLE: &str = "NEBULA_OUTER_ACCEPTED_COOKIE";
@@ -85,7 +85,7 @@ pub(crate) async fn run(options: &ClusterOptions, command: &BridgeCommand) -> Co
     // `run_until_signal` first, which installs the signal handlers.
     let announce = async { eprintln!("nebula: the bridge of `{cluster}` is at {address}") };
     let (result, ()) = tokio::join!(biased; bridge.run_until_signal(), announce);
-    result.map_err(|error| CommandError::NotRun(error.to_string()))
+    result.map_err(not_run)
 }
 
 /// Configures the node that joins the outer realm.

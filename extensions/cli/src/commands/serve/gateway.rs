@@ -9,8 +9,8 @@ use tokio::net::TcpListener;
 use super::log_to_stderr;
 use crate::cli;
 use crate::commands::inspect::events::is_published;
-use crate::connect::{ClusterOptions, TargetCluster, default_listen_address, join};
-use crate::error::{CommandError, CommandResult};
+use crate::connect::{ClusterOptions, TargetCluster, default_listen_address, member_builder};
+use crate::error::{CommandError, CommandResult, not_run, usage};
 use crate::http::{bind, check_host};
 use crate::output::escaped;
 use crate::rows::remote_nodes;
@@ -25,10 +25,10 @@ pub(crate) async fn gateway(
     if gateway.expose.is_empty() && gateway.events.is_empty() && tools.is_empty() {
         let text = "nothing to expose; add `--expose Users.find`, `--events Message` or `--tool \
             Users.find`";
-        return Err(CommandError::Usage(text.to_owned()));
+        return Err(usage(text));
     }
     if !gateway.listen.ip().is_loopback() && !gateway.public {
-        return Err(CommandError::Usage(format!(
+        return Err(usage(format!(
             "{} is reachable from other machines, so any client there could call the \
              exposed methods; add `--public` to allow this",
             gateway.listen
@@ -42,28 +42,11 @@ pub(crate) async fn gateway(
         None => default_listen_address(&target).await,
         listen => listen,
     };
-    let set_listen = |builder| listen.into_iter().fold(builder, NodeBuilder::listen);
-    let node = join("gateway", &target, &gateway.node, set_listen).await?;
-    let builder = gateway
-        .expose
-        .iter()
-        .fold(Gateway::new(&node), |builder, name| builder.expose(&*name.service, [&*name.method]));
-    let builder = gateway.events.iter().fold(builder, Gateway::expose_events);
-    let builder = gateway
-        .tool
-        .iter()
-        .fold(builder, |builder, name| builder.expose_tools(&*name.service, [&*name.method]));
-    let read_only = |name: &MethodName| Tool::new(&*name.service, &*name.method).read_only();
-    let builder = gateway.read_only_tool.iter().map(read_only).fold(builder, Gateway::tool);
-    let builder = gateway.title.iter().fold(builder, Gateway::title);
-    let builder = gateway.api_version.iter().fold(builder, Gateway::version);
-    let builder = builder
-        .adapt_schemas(!gateway.no_adapt_schemas)
-        .multiplex_events(gateway.multiplex_events)
-        .trace_ids(!gateway.no_trace_ids)
-        .mcp_sessions(gateway.mcp_sessions)
-        .check_tool_arguments(!gateway.no_check_tool_arguments);
-    let router = builder.origins(&gateway.origin).compression(!gateway.no_compression).router();
+    let builder = member_builder("gateway", &target, &gateway.node);
+    let started = listen.into_iter().fold(builder, NodeBuilder::listen).start().await;
+    let node = started.map_err(|error| CommandError::NoNodeFound(error.to_string()))?;
+
+    let router = router(&node, gateway);
     let address = listener.local_addr().unwrap_or(gateway.listen);
     let router =
         if gateway.public { router } else { router.layer(from_fn_with_state(address, check_host)) };
@@ -81,6 +64,32 @@ pub(crate) async fn gateway(
         async move { warn_of_unknown_names(&node, &methods, &events).await }
     });
     serve(listener, router, &node).await
+}
+
+fn router(node: &Node, options: &cli::GatewayCommand) -> Router {
+    let mut gateway = Gateway::new(node);
+    for MethodName { service, method } in &options.expose {
+        gateway = gateway.expose(&**service, [&**method]);
+    }
+    gateway = options.events.iter().fold(gateway, Gateway::expose_events);
+    for MethodName { service, method } in &options.tool {
+        gateway = gateway.expose_tools(&**service, [&**method]);
+    }
+    for MethodName { service, method } in &options.read_only_tool {
+        gateway = gateway.tool(Tool::new(&**service, &**method).read_only());
+    }
+
+    gateway = options.title.iter().fold(gateway, Gateway::title);
+    gateway = options.api_version.iter().fold(gateway, Gateway::version);
+    gateway
+        .adapt_schemas(!options.no_adapt_schemas)
+        .multiplex_events(options.multiplex_events)
+        .trace_ids(!options.no_trace_ids)
+        .mcp_sessions(options.mcp_sessions)
+        .check_tool_arguments(!options.no_check_tool_arguments)
+        .origins(&options.origin)
+        .compression(!options.no_compression)
+        .router()
 }
 
 /// Warns about methods and events that no node provides yet, which may be typos.
@@ -104,5 +113,5 @@ async fn warn_of_unknown_names(node: &Node, methods: &[MethodName], events: &[St
 /// they finish.
 async fn serve(listener: TcpListener, router: Router, node: &Node) -> CommandResult {
     let signal = nebula_gateway::serve(listener, router, node.until_signal()).await;
-    signal.and(node.shutdown().await).map_err(|error| CommandError::NotRun(error.to_string()))
+    signal.and(node.shutdown().await).map_err(not_run)
 }

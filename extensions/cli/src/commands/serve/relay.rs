@@ -9,8 +9,8 @@ use nebula::{Limits, NodeBuilder};
 
 use super::log_to_stderr;
 use crate::cli;
-use crate::connect::{ClusterOptions, TargetCluster, join};
-use crate::error::{CommandError, CommandResult};
+use crate::connect::{ClusterOptions, TargetCluster, member_builder};
+use crate::error::{CommandError, CommandResult, not_run, usage};
 
 pub(crate) async fn relay(options: &ClusterOptions, relay: &cli::RelayCommand) -> CommandResult {
     log_to_stderr();
@@ -18,33 +18,27 @@ pub(crate) async fn relay(options: &ClusterOptions, relay: &cli::RelayCommand) -
     if let Some(limit) = relay.max_bytes_per_second {
         limits.bytes_per_second = limit;
     }
+
     let target = TargetCluster::find(options)?;
     let wants_hub = relay.hub || relay.max_leaves.is_some();
     let is_hub = target.certs.as_ref().map_or(wants_hub, |certs| certs.id.tags.contains(HUB));
     if wants_hub && !is_hub {
-        return Err(CommandError::Usage(format!(
+        return Err(usage(format!(
             "the certificate of a hub must have the tag `{HUB}`; issue one with `nebula cert new NAME --tag {HUB}`"
         )));
     }
-    let node = join("relay", &target, &relay.node, |builder| {
-        let mut builder = builder.listen(relay.listen).relay(limits);
-        if is_hub {
-            builder = as_hub(builder, relay.max_leaves);
-        }
-        if let Some(addr) = relay.tcp {
-            builder = builder.relay_tcp(addr);
-        }
-        match relay.advertise {
-            Some(addr) => builder.advertise(addr),
-            None => builder,
-        }
-    });
-    let node = node.await.map_err(|error| match error {
-        CommandError::NoNodeFound(text) => {
-            CommandError::NoNodeFound(text.replace("`relay_tcp`", "`--tcp`"))
-        }
-        error => error,
+
+    let mut builder =
+        member_builder("relay", &target, &relay.node).listen(relay.listen).relay(limits);
+    if is_hub {
+        builder = as_hub(builder, relay.max_leaves);
+    }
+    builder = relay.tcp.into_iter().fold(builder, NodeBuilder::relay_tcp);
+    builder = relay.advertise.into_iter().fold(builder, NodeBuilder::advertise);
+    let node = builder.start().await.map_err(|error| {
+        CommandError::NoNodeFound(error.to_string().replace("`relay_tcp`", "`--tcp`"))
     })?;
+
     let port = node.membership().record(&node.id()).and_then(|record| record.tcp_port());
     let tcp = port.map(|port| format!(", and at TCP port {port}"));
     // Install the signal handlers first: a script may send a signal as soon as this line is
@@ -52,7 +46,7 @@ pub(crate) async fn relay(options: &ClusterOptions, relay: &cli::RelayCommand) -
     let announce =
         async { eprintln!("nebula: relaying at {}{}", node.local_addr(), tcp.unwrap_or_default()) };
     let (result, ()) = tokio::join!(biased; node.run_until_signal(), announce);
-    result.map_err(|error| CommandError::NotRun(error.to_string()))
+    result.map_err(not_run)
 }
 
 fn as_hub(builder: NodeBuilder, max_leaves: Option<u32>) -> NodeBuilder {

@@ -6,8 +6,6 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use nebula::extend::settings::config_dir;
-use nebula::extend::util::text;
 use nebula::trust::SpiffeId;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
@@ -18,8 +16,8 @@ use serde_json::json;
 
 use super::request::RequestedKey;
 use crate::cli::Validity;
-use crate::error::{CommandError, CommandResult, usage};
-use crate::files::{self, access_error};
+use crate::error::{CommandError, CommandResult, not_run, usage};
+use crate::files::{self, invalid_file_error, read_text};
 
 /// RFC 5280, section 4.1.2.5: a certificate without an expiry ends with the year 9999.
 const NO_EXPIRY: Duration = Duration::from_secs(253_402_300_799);
@@ -43,7 +41,7 @@ pub(super) struct Authority {
 impl Authority {
     pub(super) fn create(dir: &Path, realm: &str, trust_domain: &str) -> CommandResult {
         if ["ca.crt", "ca.key"].iter().any(|file| dir.join(file).exists()) {
-            return Err(CommandError::NotRun(format!(
+            return Err(not_run(format!(
                 "{} has a CA already; create its successor in another directory with `--ca`",
                 dir.display()
             )));
@@ -63,7 +61,7 @@ impl Authority {
     pub(super) fn open(dir: &Path) -> Result<Self, CommandError> {
         let path = dir.join("ca.json");
         if !path.exists() {
-            return Err(CommandError::NotRun(format!(
+            return Err(not_run(format!(
                 "{} has no CA; create one with `nebula ca new`, or select one with `--realm` or `--ca`",
                 dir.display()
             )));
@@ -87,7 +85,7 @@ impl Authority {
     ) -> CommandResult {
         let requested = csr.map(RequestedKey::read).transpose()?;
         if requested.is_some() && dir.join("tls.key").exists() {
-            return Err(CommandError::NotRun(format!(
+            return Err(not_run(format!(
                 "{} has a `tls.key`, which the new certificate may not match; with `--csr`, use a \
                  directory without a key",
                 dir.display()
@@ -125,7 +123,7 @@ impl Authority {
         if compact(&bundle).contains(&compact(&self.certificate)) {
             return Ok(());
         }
-        Err(CommandError::NotRun(format!(
+        Err(not_run(format!(
             "{} does not have this CA; select the current CA with `--ca`, or append the `ca.crt` \
              of a new one first",
             path.display()
@@ -163,7 +161,7 @@ pub(super) fn never_expires(expires: SystemTime) -> bool {
 
 /// The default directory of a realm's CA. Without a realm, that of the only CA.
 pub(super) fn default_dir(realm: Option<&str>) -> Result<PathBuf, CommandError> {
-    let config = config_dir(|name| std::env::var_os(name));
+    let config = files::config_dir();
     let config = config.ok_or_else(|| usage("cannot locate the CA; set `--ca` or HOME"))?;
     if let Some(realm) = realm {
         return Ok(config.join(format!("{realm}.ca")));
@@ -177,15 +175,6 @@ pub(super) fn default_dir(realm: Option<&str>) -> Result<PathBuf, CommandError> 
     }
 }
 
-fn read_text(path: &Path) -> Result<String, CommandError> {
-    let bytes = fs::read(path).map_err(|error| access_error(path, &error))?;
-    text::decode(&bytes).map_err(|error| invalid_file_error(path, error))
-}
-
-pub(super) fn invalid_file_error(path: &Path, error: impl std::fmt::Display) -> CommandError {
-    CommandError::NotRun(format!("invalid file {}: {error}", path.display()))
-}
-
 fn signing_error(error: rcgen::Error) -> CommandError {
-    CommandError::NotRun(format!("cannot create the certificate: {error}"))
+    not_run(format!("cannot create the certificate: {error}"))
 }

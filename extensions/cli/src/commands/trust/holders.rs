@@ -18,7 +18,7 @@ use nebula::trust::{Certificate, CertificateError};
 use nebula::{Node, Selector};
 use tokio::time::timeout;
 
-use crate::error::CommandError;
+use crate::error::{CommandError, not_run};
 use crate::output::{join_limited, pluralize};
 use crate::rows::remote_nodes;
 use crate::survey::MAX_CONCURRENT_QUERIES;
@@ -139,7 +139,7 @@ impl Certificates {
         let spared = others.filter(|id| id.covers(name) || selector.matches(&id.name, &id.tags));
         let spared = BTreeSet::from_iter(spared.map(|id| format!("`{}`", id.name)));
         if !spared.is_empty() {
-            let spared = join_limited(&Vec::from_iter(spared), 8);
+            let spared = join_limited(spared, 8);
             return Some(format!(
                 "nodes that `{name}` can mean have other names in their certificates, which still \
                  work; if you meant them, revoke {spared}"
@@ -187,13 +187,13 @@ impl Certificates {
     /// Fails if the name designates a node, but not its certificate.
     pub(super) fn check_name(&self, name: &str) -> Result<(), CommandError> {
         if let Some(meant) = self.suggest_name(name) {
-            return Err(CommandError::NotRun(format!(
+            return Err(not_run(format!(
                 "cannot revoke `{name}`: expected the exact name in a certificate, such as `{meant}`"
             )));
         }
 
         if name.starts_with("spiffe://") {
-            return Err(CommandError::NotRun(format!(
+            return Err(not_run(format!(
                 "cannot revoke `{name}`: expected the name in a certificate, not its SPIFFE id"
             )));
         }
@@ -209,7 +209,7 @@ impl Certificates {
                 ),
                 None => "it has no certificate; rotate the cluster secret instead".to_owned(),
             };
-            return Err(CommandError::NotRun(format!("cannot revoke the node {name}: {reason}")));
+            return Err(not_run(format!("cannot revoke the node {name}: {reason}")));
         }
         Ok(())
     }

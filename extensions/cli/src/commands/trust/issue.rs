@@ -11,7 +11,7 @@ use serde_json::json;
 use super::authority::{Authority, default_dir, never_expires};
 use crate::cli::{CaCommand, CaOption, CertCommand, Validity};
 use crate::connect::{ClusterOptions, DEFAULT_REALM};
-use crate::error::{CommandError, CommandResult, usage};
+use crate::error::{CommandError, CommandResult, not_run, usage};
 use crate::output::{self, Output, escaped};
 
 /// An admin's key is on a laptop, and can disconnect every node.
@@ -46,46 +46,20 @@ pub(crate) fn cert(
             check_limits(&id)?;
             let dir = out.clone().unwrap_or_else(|| PathBuf::from(name));
             if dir.join("tls.crt").exists() || (csr.is_none() && dir.join("tls.key").exists()) {
-                return Err(CommandError::NotRun(format!(
+                return Err(not_run(format!(
                     "{} has a certificate already; use `nebula cert renew`, or another `--out`",
                     dir.display()
                 )));
             }
-            let default = if *role == Role::Admin {
-                Validity::For(ADMIN_VALIDITY)
-            } else {
-                Validity::Forever
+            let default = match role {
+                Role::Admin => Validity::For(ADMIN_VALIDITY),
+                _ => Validity::Forever,
             };
             authority.issue(&id, valid.unwrap_or(default), csr.as_deref(), &dir)?;
             show(&dir, output)
         }
         CertCommand::Renew { directory, valid, csr, ca } => {
-            let old = match csr {
-                Some(_) => Certificate::inspect(directory)?.0,
-                None => read_with_key(directory, "--csr FILE")?,
-            };
-            if let Some(name) = old.foreign_names.first() {
-                return Err(CommandError::NotRun(format!(
-                    "the certificate has the foreign identity `{name}`; renew it with its issuer"
-                )));
-            }
-            let authority = open_ca(ca, Some(&old.id.realm))?;
-            if authority.settings.trust_domain != old.id.trust_domain {
-                return Err(CommandError::NotRun(format!(
-                    "the certificate has the trust domain `{}`, but the CA has `{}`; create the CA with `--trust-domain`",
-                    old.id.trust_domain, authority.settings.trust_domain
-                )));
-            }
-            let previous_validity = match old.expires.duration_since(old.issued) {
-                Ok(time) if !never_expires(old.expires) => Validity::For(time),
-                _ => Validity::Forever,
-            };
-            authority.issue(
-                &old.id,
-                valid.unwrap_or(previous_validity),
-                csr.as_deref(),
-                directory,
-            )?;
+            renew(directory, *valid, csr.as_deref(), ca)?;
             show(directory, output)
         }
         CertCommand::Token { directory } => {
@@ -94,9 +68,7 @@ pub(crate) fn cert(
             }
             let token = Token::read(directory, &options.seeds)?;
             if token.certificate().expires < SystemTime::now() {
-                return Err(CommandError::NotRun(
-                    "the certificate has expired; renew it".to_owned(),
-                ));
+                return Err(not_run("the certificate has expired; renew it"));
             }
             // Never JSON, because the output is usually redirected to the device's file.
             output::line(token.expose())
@@ -108,6 +80,37 @@ pub(crate) fn cert(
             show(directory, output)
         }
     }
+}
+
+fn renew(
+    directory: &Path,
+    valid: Option<Validity>,
+    csr: Option<&Path>,
+    ca: &CaOption,
+) -> CommandResult {
+    let old = match csr {
+        Some(_) => Certificate::inspect(directory)?.0,
+        None => read_with_key(directory, "--csr FILE")?,
+    };
+    if let Some(name) = old.foreign_names.first() {
+        return Err(not_run(format!(
+            "the certificate has the foreign identity `{name}`; renew it with its issuer"
+        )));
+    }
+
+    let authority = open_ca(ca, Some(&old.id.realm))?;
+    if authority.settings.trust_domain != old.id.trust_domain {
+        return Err(not_run(format!(
+            "the certificate has the trust domain `{}`, but the CA has `{}`; create the CA with `--trust-domain`",
+            old.id.trust_domain, authority.settings.trust_domain
+        )));
+    }
+
+    let previous_validity = match old.expires.duration_since(old.issued) {
+        Ok(time) if !never_expires(old.expires) => Validity::For(time),
+        _ => Validity::Forever,
+    };
+    authority.issue(&old.id, valid.unwrap_or(previous_validity), csr, directory)
 }
 
 fn ca_dir(ca: &CaOption, realm: Option<&str>) -> Result<PathBuf, CommandError> {
@@ -140,7 +143,7 @@ fn check_limits(id: &SpiffeId) -> CommandResult {
 /// `keyless_option` is the command's option for a directory that was issued for a CSR.
 fn read_with_key(dir: &Path, keyless_option: &str) -> Result<Certificate, CommandError> {
     if dir.join("tls.crt").exists() && !dir.join("tls.key").exists() {
-        return Err(CommandError::NotRun(format!(
+        return Err(not_run(format!(
             "{} has no `tls.key`; if the key stays on its node, use `{keyless_option}`",
             dir.display()
         )));

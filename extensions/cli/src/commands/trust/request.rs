@@ -16,9 +16,8 @@ use rcgen::{PublicKeyData, SignatureAlgorithm};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateSigningRequestDer, alg_id};
 
-use super::authority::invalid_file_error;
 use crate::error::CommandError;
-use crate::files::access_error;
+use crate::files::{access_error, invalid_file_error};
 
 const MAX_FILE_BYTES: u64 = 256 << 10;
 

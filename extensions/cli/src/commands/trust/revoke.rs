@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep};
 use super::holders::{Certificates, Holders, Scope};
 use super::outcome::{Outcome, synced_status};
 use crate::cli::RevokeCommand;
-use crate::error::{CommandError, CommandResult, usage};
+use crate::error::{CommandError, CommandResult, not_run, usage};
 use crate::output::confirm::confirm;
 use crate::output::{self, Output, escaped, join_limited};
 use crate::rows::remote_nodes;
@@ -31,12 +31,13 @@ const SYNC_TIMEOUT: Duration = Duration::from_secs(4);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(crate) async fn revoke(node: &Node, command: &RevokeCommand, output: Output) -> CommandResult {
-    let cli_certificate = node.trust().certificate(&node.id()).ok_or_else(|| {
-        CommandError::Usage("revocations need a certificate; set `--certs`".to_owned())
-    })?;
+    let cli_certificate = node
+        .trust()
+        .certificate(&node.id())
+        .ok_or_else(|| usage("revocations need a certificate; set `--certs`"))?;
     let Some(name) = &command.name else { return print_all(node, command, output).await };
     if cli_certificate.id.role != Role::Admin {
-        return Err(CommandError::NotRun(format!(
+        return Err(not_run(format!(
             "the CLI's certificate `{}` has the role `{}`; set `--certs` to one with the role `admin`",
             cli_certificate.id.name, cli_certificate.id.role
         )));
@@ -81,10 +82,10 @@ pub(crate) async fn revoke(node: &Node, command: &RevokeCommand, output: Output)
 fn check_survivors(scope: Scope<'_>, cli: &Certificate, holders: &Holders) -> CommandResult {
     if scope.covers(cli) {
         let text = "this would revoke the CLI's own certificate; use another one, or `--before`";
-        return Err(CommandError::NotRun(text.to_owned()));
+        return Err(not_run(text));
     }
     if holders.remaining.is_empty() {
-        return Err(CommandError::NotRun(format!(
+        return Err(not_run(format!(
             "cannot revoke `{}`: no member would remain to enforce that; first renew the members \
              that should stay, and then revoke the old key, or use `--before`",
             scope.name
@@ -111,7 +112,7 @@ async fn distribute(
     holders: &Holders,
 ) -> Result<Outcome, CommandError> {
     let Scope { name, cutoff } = scope;
-    node.trust().revoke(name, cutoff).map_err(|error| CommandError::NotRun(error.to_string()))?;
+    node.trust().revoke(name, cutoff).map_err(not_run)?;
     let responses = wait_for_members(node, holders.remaining.clone()).await;
     let outcome = Outcome::new(&node.trust().status(), &responses);
 
@@ -154,7 +155,7 @@ async fn confirm_revocation(scope: Scope<'_>, holders: &Holders) -> CommandResul
         "this permanently revokes the certificates {certificates}. It disconnects {holders}"
     );
     if !io::stdin().is_terminal() {
-        return Err(CommandError::Usage(format!("{effect}; add `--yes` to confirm")));
+        return Err(usage(format!("{effect}; add `--yes` to confirm")));
     }
     confirm(&escaped(&format!("{effect}. Continue?")), "nothing was revoked").await
 }
@@ -188,7 +189,7 @@ async fn print_all(node: &Node, command: &RevokeCommand, output: Output) -> Comm
     if responses.iter().all(|response| synced_status(&cli, response).is_none()) {
         let text = "cannot fetch the revocations from any member; check that the CLI's `ca.crt` \
             has all their CAs, and see `nebula doctor`";
-        return Err(CommandError::NotRun(text.to_owned()));
+        return Err(not_run(text));
     }
 
     let lost = node.trust().private_revocations().into_iter();

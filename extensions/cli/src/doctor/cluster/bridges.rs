@@ -26,7 +26,7 @@ pub(crate) fn check_bridges(node: &Node) -> Vec<Finding> {
         let mut names = Vec::from_iter(bridges.into_values());
         names.sort();
         let bridge_names = join_limited(&names, 4);
-        let services = join_limited(&Vec::from_iter(services), 8);
+        let services = join_limited(services, 8);
         let text = format!("cluster `{cluster}` is reachable through {bridge_names}: {services}");
         match names.len() {
             1 => notice(FindingId::SingleBridge, text, "start a second bridge for redundancy"),

@@ -7,7 +7,7 @@ use nebula::diagnostics::HubReport;
 use crate::doctor::finding::{Finding, notice, passed, problem};
 use crate::doctor::ids::FindingId;
 use crate::output::{join_limited, pluralize};
-use crate::survey::{ClusterSnapshot, LeafRow, count_leaves, reports};
+use crate::survey::{ClusterSnapshot, LeafRow, count_leaves};
 
 pub(crate) const CAPACITY_REMEDY: &str = "start another hub, or raise `max_leaves`";
 
@@ -20,7 +20,7 @@ pub(crate) fn check_hubs(snapshot: &ClusterSnapshot) -> Vec<Finding> {
              `nebula forget` if it will not return",
         )
     });
-    let reports = reports(&snapshot.responses).into_iter();
+    let reports = snapshot.reports().into_iter();
     let hubs = Vec::from_iter(reports.filter_map(|(name, it)| Some((name, it.hub.as_ref()?))));
     let duplicates = [check_names(&snapshot.leaves.rows), check_keys(&snapshot.leaves.clones)];
     missing.chain(check_capacity(&hubs)).chain(duplicates.into_iter().flatten()).collect()
@@ -44,7 +44,7 @@ fn check_capacity(hubs: &[(&str, &HubReport)]) -> Vec<Finding> {
         if leaves >= capacity {
             let finding =
                 notice(FindingId::HubFull, format!("{name} is full: {usage}"), CAPACITY_REMEDY);
-            findings.push(Finding { is_problem: are_all_full, ..finding });
+            findings.push(finding.problem_if(are_all_full));
         } else if *leaves >= capacity - capacity / 10 {
             let text = format!("{name} is nearly full: {usage}");
             findings.push(notice(FindingId::HubNearlyFull, text, CAPACITY_REMEDY));
@@ -88,7 +88,7 @@ fn check_keys(clones: &BTreeSet<String>) -> Option<Finding> {
     (!clones.is_empty()).then(|| {
         problem(
             FindingId::DuplicateLeafName,
-            format!("several devices have the key of {}", join_limited(&Vec::from_iter(clones), 8)),
+            format!("several devices have the key of {}", join_limited(clones, 8)),
             "calls reach only one of them: remove the identity file from the disk image, and give \
              each device its own name",
         )

@@ -17,7 +17,7 @@ use crate::doctor::ids::FindingId;
 use crate::doctor::subject::Subject;
 use crate::output::{age, join_limited};
 use crate::rows::{MemberState, NodeRow, ServiceCause, ServiceHealth};
-use crate::survey::{ClusterSnapshot, reports};
+use crate::survey::ClusterSnapshot;
 
 /// How long a lost node is still mentioned if it needs no attention (see `Departure::is_missed`).
 const NOTICE_RETENTION: Duration = Duration::from_secs(15 * 60);
@@ -26,9 +26,9 @@ const SATURATION_PERMILLE: u32 = 950;
 
 /// Reports cluster members that do not respond.
 pub(crate) fn check_responses(snapshot: &ClusterSnapshot) -> Vec<Finding> {
-    let live_nodes = || snapshot.nodes.iter().filter(|node| node.is_live());
-    let has_relay = live_nodes().any(|node| node.is_relay() && node.state != MemberState::Silent);
-    let rows: BTreeMap<_, _> = live_nodes().map(|node| (&node.id, node)).collect();
+    let has_relay =
+        snapshot.live_nodes().any(|node| node.is_relay() && node.state != MemberState::Silent);
+    let rows: BTreeMap<_, _> = snapshot.live_nodes().map(|node| (&node.id, node)).collect();
 
     // By host: the names of its unresponsive nodes, and the error of the first.
     let mut unresponsive = BTreeMap::<_, (Vec<_>, _)>::new();
@@ -65,7 +65,7 @@ pub(crate) fn check_responses(snapshot: &ClusterSnapshot) -> Vec<Finding> {
     }
 
     // A report is forwarded by another node if the CLI cannot reach the reporting node.
-    let reports = reports(&snapshot.responses);
+    let reports = snapshot.reports();
     let forwarded = reports.iter().filter(|(_, report)| report.through.is_some());
     let forwarded: Vec<_> = forwarded.map(|(name, _)| name).collect();
     if !forwarded.is_empty() {
@@ -103,7 +103,7 @@ pub(crate) fn check_departures(snapshot: &ClusterSnapshot) -> Vec<Finding> {
         lost_by_host.entry(NodeRow::departed(departure).host()).or_default().push(departure);
     }
 
-    let live_nodes = snapshot.nodes.iter().filter(|node| node.is_live());
+    let live_nodes = snapshot.live_nodes();
     let hosts = BTreeSet::from_iter(live_nodes.clone().map(NodeRow::host));
     // A node that exits within its first second has not announced its host name, so its machine
     // must also be recognized by its IP address.
@@ -260,7 +260,7 @@ fn lost_nodes_finding(
     let mut text =
         format!("{} on {host} {verb} lost {} ago", join_limited(&names, 8), age(ago.as_secs()));
     if !workloads.is_empty() {
-        text += &format!(", with {}", join_limited(&Vec::from_iter(workloads), 8));
+        text += &format!(", with {}", join_limited(workloads, 8));
     }
 
     let advice = if has_live_nodes {
@@ -313,7 +313,7 @@ pub(crate) fn check_services(snapshot: &ClusterSnapshot) -> Vec<Finding> {
             format!("{} {verb} {reason}", join_limited(&names, 6)),
             remedy,
         );
-        Finding { is_problem: !is_intended, ..finding.about(Subject::Unserved(services)) }
+        finding.about(Subject::Unserved(services)).problem_if(!is_intended)
     });
     findings.collect()
 }
@@ -332,25 +332,21 @@ pub(crate) fn check_load(snapshot: &ClusterSnapshot) -> Vec<Finding> {
         }
     }
 
-    let cpu_remedy = "find the busy process on that machine or the busy methods with `nebula top`, or \
-        add machines";
-    let starved = snapshot.nodes.iter().filter(|node| cpu.contains(&node.host()));
-    let starved = Subject::Starved(starved.map(|node| node.name.clone()).collect());
-    let kinds = [
-        (cpu, FindingId::CpuSaturated, "CPU", cpu_remedy, starved),
-        (
-            memory,
-            FindingId::MemorySaturated,
-            "memory",
-            "add memory, or move work to other machines",
-            Subject::Other,
-        ),
-    ];
-    let saturated = kinds.into_iter().filter(|(hosts, ..)| !hosts.is_empty());
-    let findings = saturated.map(|(hosts, id, resource, remedy, subject)| {
-        let hosts = join_limited(&Vec::from_iter(hosts), 4);
-        notice(id, format!("{resource} utilization is at least 95 % on {hosts}"), remedy)
-            .about(subject)
-    });
-    findings.collect()
+    let saturated = |id, resource: &str, hosts: &BTreeSet<String>, remedy: &str| {
+        let text = format!("{resource} utilization is at least 95 % on {}", join_limited(hosts, 4));
+        notice(id, text, remedy)
+    };
+    let mut findings = Vec::new();
+    if !cpu.is_empty() {
+        let remedy = "find the busy process on that machine or the busy methods with `nebula top`, \
+            or add machines";
+        let starved = snapshot.nodes.iter().filter(|node| cpu.contains(&node.host()));
+        let starved = Subject::Starved(starved.map(|node| node.name.clone()).collect());
+        findings.push(saturated(FindingId::CpuSaturated, "CPU", &cpu, remedy).about(starved));
+    }
+    if !memory.is_empty() {
+        let remedy = "add memory, or move work to other machines";
+        findings.push(saturated(FindingId::MemorySaturated, "memory", &memory, remedy));
+    }
+    findings
 }

@@ -14,14 +14,14 @@ use crate::doctor::ids::FindingId;
 use crate::doctor::subject::Subject;
 use crate::output::{join_limited, shell_word};
 use crate::rows::{NodeRow, QuorumRow, quorum_rows};
-use crate::survey::{ClusterSnapshot, ColocatedMajority, may_be_quorum, reports};
+use crate::survey::{ClusterSnapshot, ColocatedMajority, may_be_quorum};
 
 /// A rollout may run one replica more than is declared (a surge). The extra replica is attributed
 /// to a rollout while some replica has been up for less than this.
 const MAX_SURGE_SECONDS: u64 = 300;
 
 pub(crate) fn check_replicas(snapshot: &ClusterSnapshot) -> Vec<Finding> {
-    let reports = reports(&snapshot.responses);
+    let reports = snapshot.reports();
     let mut quorums_to_check = quorum_rows(&reports);
     let mut findings = Vec::new();
 
@@ -64,7 +64,7 @@ fn colocated_majority(found: &ColocatedMajority) -> Finding {
     let text = format!("machine {machine} holds a majority of {service}");
     let remedy =
         "move a replica to another machine, and keep them apart with an anti-affinity rule";
-    Finding { is_problem: *is_problem, ..notice(FindingId::ColocatedMajority, text, remedy) }
+    notice(FindingId::ColocatedMajority, text, remedy).problem_if(*is_problem)
 }
 
 /// The service, and the replica group if it has one.
@@ -134,7 +134,7 @@ fn low_tolerance(service: &str, quorum: &QuorumRow, leavers: &str) -> Option<Fin
                 format!("`{service}.{method}` has no quorum: it {counts}{absences}{leavers}");
             let remedy = format!("restore the absent members; see `{why}`");
             let finding = notice(FindingId::NoQuorum, text, remedy).about(subject);
-            Some(Finding { is_problem: quorum.fails_calls(), ..finding })
+            Some(finding.problem_if(quorum.fails_calls()))
         }
     }
 }

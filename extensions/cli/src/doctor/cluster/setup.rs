@@ -10,7 +10,7 @@ use crate::doctor::finding::{Finding, notice, passed, problem};
 use crate::doctor::ids::FindingId;
 use crate::output::{age, join_limited};
 use crate::rows::NodeRow;
-use crate::survey::{ClusterSnapshot, ReportResponse, reports};
+use crate::survey::{ClusterSnapshot, ReportResponse};
 
 /// Clock skew threshold for a finding.
 const MAX_CLOCK_SKEW: Duration = Duration::from_secs(2);
@@ -20,7 +20,7 @@ pub(crate) fn check_names(snapshot: &ClusterSnapshot) -> Vec<Finding> {
     let same_names =
         snapshot.nodes.chunk_by(|a, b| a.name == b.name).filter(|duplicates| duplicates.len() > 1);
     let findings = same_names.map(|duplicates| {
-        let locations = join_limited(&Vec::from_iter(duplicates.iter().map(NodeRow::location)), 4);
+        let locations = join_limited(duplicates.iter().map(NodeRow::location), 4);
         let text =
             format!("{} nodes are named {}: {locations}", duplicates.len(), duplicates[0].name);
         problem(
@@ -34,7 +34,7 @@ pub(crate) fn check_names(snapshot: &ClusterSnapshot) -> Vec<Finding> {
 
 /// Reports nodes that are reachable only over loopback, in a cluster of several machines.
 pub(crate) fn check_addresses(snapshot: &ClusterSnapshot) -> Vec<Finding> {
-    let live_nodes = snapshot.nodes.iter().filter(|node| node.is_live());
+    let live_nodes = snapshot.live_nodes();
     let is_local = |node: &&NodeRow| node.address.is_some_and(|addr| addr.ip().is_loopback());
     let (mut local, non_loopback): (Vec<_>, Vec<_>) = live_nodes.partition(is_local);
     // A node that warns of its loopback address itself gets a finding with a more precise remedy.
@@ -44,7 +44,7 @@ pub(crate) fn check_addresses(snapshot: &ClusterSnapshot) -> Vec<Finding> {
         return Vec::new();
     }
 
-    let names = join_limited(&Vec::from_iter(local.iter().map(|node| &node.name)), 8);
+    let names = join_limited(local.iter().map(|node| &node.name), 8);
     let text = format!("other machines cannot reach the loopback address of {names}");
     let remedy = "set `listen` to an address that other machines can dial, or listen on \
         `[::]:9443` and set `advertise` to such an address";
@@ -75,7 +75,7 @@ pub(crate) fn check_duplicate_addresses(snapshot: &ClusterSnapshot) -> Vec<Findi
 /// cluster speak a common wire version, as during a rolling upgrade.
 pub(crate) fn check_versions(snapshot: &ClusterSnapshot) -> Vec<Finding> {
     let mut versions = BTreeMap::<&str, Vec<&str>>::new();
-    for node in snapshot.nodes.iter().filter(|node| node.is_live()) {
+    for node in snapshot.live_nodes() {
         let Some(metrics) = &node.metrics else { continue };
         versions.entry(&metrics.version).or_default().push(&node.name);
     }
@@ -124,7 +124,7 @@ pub(crate) fn check_clocks(snapshot: &ClusterSnapshot) -> Vec<Finding> {
     let mut remedy =
         "synchronize the clocks with NTP: log timestamps and node restarts depend on them"
             .to_owned();
-    if skewed.len() > 1 && skewed.len() == reports(&snapshot.responses).len() {
+    if skewed.len() > 1 && skewed.len() == snapshot.reports().len() {
         remedy += ". Every node differs, so check the local clock first";
     }
     vec![problem(
@@ -139,7 +139,7 @@ pub(crate) fn check_contracts(snapshot: &ClusterSnapshot) -> Vec<Finding> {
     // One example per service name and pair of modules, with the node that has reported it. A
     // conflict between served traits is preferred, because only that is a problem.
     let mut pairs = BTreeMap::<_, (&str, &ContractConflict)>::new();
-    for (node, report) in reports(&snapshot.responses) {
+    for (node, report) in snapshot.reports() {
         for conflict in &report.contract_conflicts {
             let modules = BTreeSet::from([&conflict.module, &conflict.other_module]);
             let example = pairs.entry((&conflict.service, modules)).or_insert((node, conflict));
@@ -155,12 +155,8 @@ pub(crate) fn check_contracts(snapshot: &ClusterSnapshot) -> Vec<Finding> {
 
     let findings = pairs.into_values().map(|(node, conflict)| {
         // Unless the trait is served, this is only a notice: a client may have a newer copy of it.
-        let finding = notice(
-            FindingId::ContractConflict,
-            format!("{node}: {conflict}"),
-            ContractConflict::REMEDY,
-        );
-        Finding { is_problem: conflict.is_served, ..finding }
+        notice(FindingId::ContractConflict, format!("{node}: {conflict}"), ContractConflict::REMEDY)
+            .problem_if(conflict.is_served)
     });
     findings.collect()
 }
@@ -183,11 +179,8 @@ pub(crate) fn check_topology(snapshot: &ClusterSnapshot) -> Vec<Finding> {
 pub(crate) fn check_selectors(snapshot: &ClusterSnapshot) -> Vec<Finding> {
     // The names of the excluded nodes, by service and by one of its selectors for the message.
     let mut excluded = BTreeMap::<_, Vec<_>>::new();
-    for (name, report) in reports(&snapshot.responses) {
-        let Some(node) = snapshot.nodes.iter().find(|node| node.name == name && node.is_live())
-        else {
-            continue;
-        };
+    for (name, report) in snapshot.reports() {
+        let Some(node) = snapshot.live_nodes().find(|node| node.name == name) else { continue };
         let tags = BTreeSet::from_iter(node.tags.iter().cloned());
         for service in report.services.iter().filter(|service| service.takes_calls) {
             let excludes = |method: &String| {
@@ -204,11 +197,11 @@ pub(crate) fn check_selectors(snapshot: &ClusterSnapshot) -> Vec<Finding> {
         }
     }
 
-    let finding = |((service, selector), nodes): ((_, _), Vec<_>)| {
+    let findings = excluded.into_iter().map(|((service, selector), nodes)| {
         let nodes = join_limited(&nodes, 4);
         let text = format!("{service} runs on {nodes}, which its selector `{selector}` excludes");
         let remedy = "unless that is intended, correct the tags of these nodes; see `nebula nodes`";
         notice(FindingId::ProviderExcluded, text, remedy)
-    };
-    excluded.into_iter().map(finding).collect()
+    });
+    findings.collect()
 }

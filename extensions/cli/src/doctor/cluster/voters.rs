@@ -71,15 +71,11 @@ pub(crate) fn check_voters<T>(
         return Vec::new();
     }
 
-    let unavailable = "locks are unavailable, so singletons and periodic jobs do not run";
     if !voters.iter().any(|voter| voter.state.has_vote()) {
         let reason = voters.iter().find_map(|voter| voter.problem.as_deref());
-        let text = format!(
-            "{unavailable}: {}",
-            reason.unwrap_or("the Raft group has not been bootstrapped")
-        );
+        let reason = reason.unwrap_or("the Raft group has not been bootstrapped");
         let remedy = "to bootstrap the group, start all voters with the same list of voter names";
-        return vec![problem(FindingId::LocksUnavailable, text, remedy).about(Subject::Locks)];
+        return vec![no_locks(reason, remedy)];
     }
 
     // Without a majority, no voter can be replaced or added, so the final finding covers all such
@@ -100,56 +96,47 @@ pub(crate) fn check_voters<T>(
         voters.iter().filter(|it| matches!(it.state, VoterState::Missing | VoterState::Silent));
     let displaced: Vec<&str> =
         absent.map(|it| it.name.as_str()).filter(|name| is_displaced(incidents, name)).collect();
-    let mut findings: Vec<_> = voters
-        .iter()
-        .filter(needs_separate_finding)
-        .filter_map(|voter| check_voter(voter, voters, &displaced))
-        .collect();
+    let separate = voters.iter().filter(needs_separate_finding);
+    let mut findings =
+        Vec::from_iter(separate.filter_map(|voter| check_voter(voter, voters, &displaced)));
 
     let available_count = voters.iter().filter(|voter| voter.state.votes()).count();
-    let leader = voters.iter().find(|voter| voter.state == VoterState::Leads);
-    findings.push(match (no_majority_reason, locks) {
-        (Some(reason), _) if !displaced.is_empty() => problem(
-            FindingId::LocksUnavailable,
-            format!("{unavailable}: {reason}"),
-            format!(
-                "{}. Then check whether a voter is still missing",
-                displaced_remedy(&displaced)
-            ),
-        ),
-        (Some(reason), _) if available_count == 0 => problem(
-            FindingId::LocksUnavailable,
-            format!("{unavailable}: {reason}"),
+    findings.push(match (&no_majority_reason, locks) {
+        (Some(reason), _) if !displaced.is_empty() => {
+            let remedy = displaced_remedy(&displaced);
+            no_locks(reason, &format!("{remedy}. Then check whether a voter is still missing"))
+        }
+        (Some(reason), _) if available_count == 0 => no_locks(
+            reason,
             "restart the voters with their data directories. If all directories are lost, \
              bootstrap a new group",
         ),
-        (Some(reason), _) => problem(
-            FindingId::LocksUnavailable,
-            format!("{unavailable}: {reason}"),
+        (Some(reason), _) => no_locks(
+            reason,
             "restart the missing voters with their data directories. Only if they are \
              permanently lost, run `nebula voters recover`",
         ),
-        (None, Err(reason)) => problem(
-            FindingId::LocksUnavailable,
-            format!("{unavailable}: {reason}"),
+        (None, Err(reason)) => no_locks(
+            reason,
             "check that the voters can reach each other, and that their disks and machines \
              are not overloaded",
         ),
         (None, Ok(_)) => {
-            let leader_clause = leader
-                .map(|voter| format!(", and {} is the leader", voter.name))
-                .unwrap_or_default();
             let count = voters.iter().filter(|voter| voter.state.has_vote()).count();
-            passed(
-                "voters",
-                format!("{available_count} of {count} voters are available{leader_clause}"),
-            )
+            let mut text = format!("{available_count} of {count} voters are available");
+            if let Some(leader) = voters.iter().find(|voter| voter.state == VoterState::Leads) {
+                text += &format!(", and {} is the leader", leader.name);
+            }
+            passed("voters", text)
         }
     });
-    if let Some(locks) = findings.last_mut().filter(|it| it.is_problem) {
-        locks.subject = Subject::Locks;
-    }
     findings
+}
+
+fn no_locks(reason: &str, remedy: &str) -> Finding {
+    let text =
+        format!("locks are unavailable, so singletons and periodic jobs do not run: {reason}");
+    problem(FindingId::LocksUnavailable, text, remedy).about(Subject::Locks)
 }
 
 /// A displaced voter is still running, so a restart would not help.
@@ -202,12 +189,10 @@ fn check_voter(voter: &VoterRow, voters: &[VoterRow], displaced: &[&str]) -> Opt
             let free = voter.free_bytes.filter(|free| *free < LOW_FREE_BYTES)?;
             let state = if free < MIN_FREE_BYTES { "is full" } else { "is nearly full" };
             let text = format!("the disk of {name} {state}: {} free", size(free));
-            let finding = notice(
-                FindingId::VoterDiskLow,
-                text,
-                "free disk space: a voter stops when it cannot write",
+            let remedy = "free disk space: a voter stops when it cannot write";
+            return Some(
+                notice(FindingId::VoterDiskLow, text, remedy).problem_if(free < MIN_FREE_BYTES),
             );
-            return Some(Finding { is_problem: free < MIN_FREE_BYTES, ..finding });
         }
     };
     Some(problem(FindingId::VoterUnhealthy, text, remedy).about(Subject::Voter(name.clone())))

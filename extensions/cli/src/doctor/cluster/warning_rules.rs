@@ -33,256 +33,226 @@ pub(crate) struct WarningRule {
     pub(crate) remedy: &'static str,
 }
 
+/// A notice that is shown for [`RETENTION_SECONDS`].
+fn warning(id: FindingId, remedy: &'static str) -> WarningRule {
+    WarningRule { id, problem_seconds: None, retention_seconds: RETENTION_SECONDS, remedy }
+}
+
+impl WarningRule {
+    fn problem_for(self, seconds: u64) -> Self {
+        Self { problem_seconds: Some(seconds), ..self }
+    }
+
+    fn shown_for(self, seconds: u64) -> Self {
+        Self { retention_seconds: seconds, ..self }
+    }
+}
+
 /// `None` for incidents that are not warnings or have their own check.
 pub(crate) fn rule(kind: IncidentKind) -> Option<WarningRule> {
     let seed_remedy = "correct or remove the seed, start the node at that address, or open its \
         UDP port (without UDP, set `tcp_fallback` on all nodes). \
         Until then, a restarted node may not find the cluster, or may form a separate \
         cluster";
-    let (id, problem_seconds, retention_seconds, remedy) = match kind {
+    let rule = match kind {
         // A rejected node retries within 18 s.
-        IncidentKind::Refused => {
-            (FindingId::NodeRejected, Some(40), RETENTION_SECONDS, SECRET_REMEDY)
-        }
-        IncidentKind::NotAdmitted => (
+        IncidentKind::Refused => warning(FindingId::NodeRejected, SECRET_REMEDY).problem_for(40),
+        IncidentKind::NotAdmitted => warning(
             FindingId::PeerNotAdmitted,
-            None,
-            RETENTION_SECONDS,
             "if this persists, check what connects from that address, and the load on both \
              machines",
         ),
-        IncidentKind::NoSeed => {
-            (FindingId::NoSeed, Some(UNRESPONSIVE_SECONDS), ONGOING_SECONDS, seed_remedy)
-        }
+        IncidentKind::NoSeed => warning(FindingId::NoSeed, seed_remedy)
+            .problem_for(UNRESPONSIVE_SECONDS)
+            .shown_for(ONGOING_SECONDS),
         IncidentKind::SilentSeed => {
-            (FindingId::SeedUnresponsive, None, ONGOING_SECONDS, seed_remedy)
+            warning(FindingId::SeedUnresponsive, seed_remedy).shown_for(ONGOING_SECONDS)
         }
         // Only a notice, because a cluster with retired seeds still works.
-        IncidentKind::Provisional => (
+        IncidentKind::Provisional => warning(
             FindingId::ClusterProvisional,
-            None,
-            ONGOING_SECONDS,
             "start or reconnect the other seeds, or remove retired ones from the list. Until then, \
              replicas may not be ready",
-        ),
-        IncidentKind::NoRelay => {
-            (FindingId::NoRelay, Some(UNRESPONSIVE_SECONDS), ONGOING_SECONDS, RELAY_REMEDY)
-        }
+        )
+        .shown_for(ONGOING_SECONDS),
+        IncidentKind::NoRelay => warning(FindingId::NoRelay, RELAY_REMEDY)
+            .problem_for(UNRESPONSIVE_SECONDS)
+            .shown_for(ONGOING_SECONDS),
         // A node that cannot connect at all is reported for its seeds or relays.
-        IncidentKind::ProxyFailed => (
+        IncidentKind::ProxyFailed => warning(
             FindingId::ProxyFailed,
-            None,
-            RETENTION_SECONDS,
             "correct `https_proxy` or `all_proxy` on that node, or add the relay to `no_proxy`",
         ),
-        IncidentKind::SameKey => (
+        IncidentKind::SameKey => warning(
             FindingId::DuplicateKey,
-            Some(DUPLICATE_KEY_SECONDS),
-            RETENTION_SECONDS,
             "only one of the nodes receives calls: stop one, delete its key file or give it \
              a unique key, and restart it",
-        ),
-        IncidentKind::Overloaded => (
+        )
+        .problem_for(DUPLICATE_KEY_SECONDS),
+        IncidentKind::Overloaded => warning(
             FindingId::MethodOverloaded,
-            Some(ONGOING_SECONDS),
-            RETENTION_SECONDS,
             "serve it on more nodes, raise its `max_concurrent` or `queue`, or reduce the \
              call rate; `nebula top` shows where calls fail",
-        ),
+        )
+        .problem_for(ONGOING_SECONDS),
         // On a busy machine, any handler may appear to block its thread.
-        IncidentKind::HeldThread => (
+        IncidentKind::HeldThread => warning(
             FindingId::ThreadBlocked,
-            None,
-            RETENTION_SECONDS,
             "unless the machine is overloaded, mark the method `#[api(spawn)]` or move the \
              blocking code into `spawn_blocking`",
         ),
-        IncidentKind::Storage => (
-            FindingId::WriteFailed,
-            Some(ONGOING_SECONDS),
-            RETENTION_SECONDS,
-            "free disk space or repair the disk",
-        ),
-        IncidentKind::EventsLost => (
+        IncidentKind::Storage => {
+            warning(FindingId::WriteFailed, "free disk space or repair the disk")
+                .problem_for(ONGOING_SECONDS)
+        }
+        IncidentKind::EventsLost => warning(
             FindingId::EventsLost,
-            None,
-            RETENTION_SECONDS,
             "check the group's workers with `nebula events`, and their logs. If several crashed in \
              a row, an event may crash its handler. Lost events are not sent again",
         ),
-        IncidentKind::SyncOverdue => (
+        IncidentKind::SyncOverdue => warning(
             FindingId::SyncOverdue,
-            None,
-            ONGOING_SECONDS,
             "`synced()` fails on that node until the transfer completes; if it does not, check the \
              links to the other replicas, and their disks",
-        ),
+        )
+        .shown_for(ONGOING_SECONDS),
         // Recorded every 10 s.
-        IncidentKind::AbandonedWriterIds => (
+        IncidentKind::AbandonedWriterIds => warning(
             FindingId::AbandonedWriterIds,
-            None,
-            15,
             "run `nebula reclaim` while no node is partitioned or frozen, so that new nodes reuse \
              them instead of adding more. This notice clears within 15 s",
-        ),
-        IncidentKind::ServiceFailed => (
+        )
+        .shown_for(15),
+        IncidentKind::ServiceFailed => warning(
             FindingId::ServiceFailed,
-            Some(ONGOING_SECONDS),
-            RETENTION_SECONDS,
             "fix the cause, which the node's log describes; the node restarts the service \
              automatically",
-        ),
-        IncidentKind::ReadinessOverdue => (
+        )
+        .problem_for(ONGOING_SECONDS),
+        IncidentKind::ReadinessOverdue => warning(
             FindingId::ReadinessOverdue,
-            None,
-            RETENTION_SECONDS,
             "check what the plugin's `ready` hook waits for; after 30 s without an answer, the node \
              withdraws the service",
         ),
-        IncidentKind::MissingImport => (
+        IncidentKind::MissingImport => warning(
             FindingId::MissingImport,
-            Some(ONGOING_SECONDS),
-            RETENTION_SECONDS,
             "check the name, and that a node serves it. For an import, check that a bridge \
              of the remote cluster is running and exports it, and that both bridges have \
              the same outer realm and secret",
-        ),
-        IncidentKind::DhtNotReplicated => (
+        )
+        .problem_for(ONGOING_SECONDS),
+        IncidentKind::DhtNotReplicated => warning(
             FindingId::DhtNotReplicated,
-            Some(ONGOING_SECONDS),
-            ONGOING_SECONDS,
             "check that the two nodes can reach each other, and that their `max_body` is at least \
              64 KiB; until then, lookups are slower or fail",
-        ),
-        IncidentKind::UnscopedEvents => (
+        )
+        .problem_for(ONGOING_SECONDS)
+        .shown_for(ONGOING_SECONDS),
+        IncidentKind::UnscopedEvents => warning(
             FindingId::UnscopedEvents,
-            None,
-            ONGOING_SECONDS,
             "restrict each client with `Gateway::scope`, or use `expose_public_events` if this \
              is intended",
-        ),
+        )
+        .shown_for(ONGOING_SECONDS),
         // A rare event may simply not have occurred yet.
-        IncidentKind::UnpublishedExport => (
+        IncidentKind::UnpublishedExport => warning(
             FindingId::UnpublishedExport,
-            None,
-            ONGOING_SECONDS,
             "unless the event is rare, compare its name and version with the output of \
              `nebula events`",
-        ),
-        IncidentKind::LoopbackAddress => (
+        )
+        .shown_for(ONGOING_SECONDS),
+        IncidentKind::LoopbackAddress => warning(
             FindingId::LoopbackAddress,
-            None,
-            ONGOING_SECONDS,
             "if other machines should reach the node, set `advertise` to an address that they can \
              dial; otherwise listen on loopback",
-        ),
-        IncidentKind::Stalled => (
+        )
+        .shown_for(ONGOING_SECONDS),
+        IncidentKind::Stalled => warning(
             FindingId::NodeStalled,
-            None,
-            RETENTION_SECONDS,
             "unless the process was frozen, move the blocking code into `spawn_blocking`, or mark \
              the method `#[api(spawn)]` and start the node with `Io::Thread`",
         ),
-        IncidentKind::ActivationFailed => (
+        IncidentKind::ActivationFailed => warning(
             FindingId::ActivationFailed,
-            None,
-            RETENTION_SECONDS,
             "check what the service's loader depends on, such as its database",
         ),
-        IncidentKind::NoTcpLink => (
+        IncidentKind::NoTcpLink => warning(
             FindingId::NoTcpLink,
-            None,
-            RETENTION_SECONDS,
             "calls work, but take more CPU time: open the node's port number for TCP as well as \
              UDP, or set `tcp_links = false`",
         ),
-        IncidentKind::CertificateRejected => (
+        IncidentKind::CertificateRejected => warning(
             FindingId::CertificateRejected,
-            Some(40),
-            RETENTION_SECONDS,
             "check that node's files with `nebula cert show`, or stop it",
-        ),
-        IncidentKind::CertificateExpiring => (
+        )
+        .problem_for(40),
+        IncidentKind::CertificateExpiring => warning(
             FindingId::CertificateExpiring,
-            Some(ONGOING_SECONDS),
-            ONGOING_SECONDS,
             "run `nebula cert renew`, or check the issuer that should have renewed it",
-        ),
-        IncidentKind::CertificateFlawed => (
+        )
+        .problem_for(ONGOING_SECONDS)
+        .shown_for(ONGOING_SECONDS),
+        IncidentKind::CertificateFlawed => warning(
             FindingId::CertificateFlawed,
-            None,
-            ONGOING_SECONDS,
             "correct the issuer's template and renew, or correct `ca.crt`; `nebula cert show` \
              checks the result",
-        ),
-        IncidentKind::Distrusted => (
+        )
+        .shown_for(ONGOING_SECONDS),
+        IncidentKind::Distrusted => warning(
             FindingId::NodeDistrusted,
-            None,
-            RETENTION_SECONDS,
             "compare the certificates, CAs, secrets and clocks of the two nodes",
         ),
-        IncidentKind::ReloadFailed => (
+        IncidentKind::ReloadFailed => warning(
             FindingId::ReloadFailed,
-            Some(ONGOING_SECONDS),
-            ONGOING_SECONDS,
             "correct the file; the node works with its previous content, but may not restart",
-        ),
-        IncidentKind::PolicyMissing => (
+        )
+        .problem_for(ONGOING_SECONDS)
+        .shown_for(ONGOING_SECONDS),
+        IncidentKind::PolicyMissing => warning(
             FindingId::PolicyMissing,
-            None,
-            ONGOING_SECONDS,
             "copy `policy.toml` into its certificate directory, and set MACULA_REQUIRE_POLICY=1",
-        ),
+        )
+        .shown_for(ONGOING_SECONDS),
         IncidentKind::PolicyFlawed => {
-            (FindingId::PolicyFlawed, None, ONGOING_SECONDS, "correct or remove the rule")
+            warning(FindingId::PolicyFlawed, "correct or remove the rule")
+                .shown_for(ONGOING_SECONDS)
         }
-        IncidentKind::Denied => (
+        IncidentKind::Denied => warning(
             FindingId::PolicyDenied,
-            None,
-            RETENTION_SECONDS,
             "add a rule if the action is legitimate; otherwise find out why that node attempts it",
         ),
-        IncidentKind::WouldDeny => (
+        IncidentKind::WouldDeny => warning(
             FindingId::PolicyWouldDeny,
-            None,
-            RETENTION_SECONDS,
             "if the action is legitimate, add a rule before you set `mode = \"deny\"`",
         ),
-        IncidentKind::DroppedField => (
+        IncidentKind::DroppedField => warning(
             FindingId::DroppedField,
-            None,
-            DATA_LOSS_SECONDS,
             "if the field was renamed, roll back or add `#[serde(alias)]`; see \"Changing a \
              contract\" in the manual",
-        ),
+        )
+        .shown_for(DATA_LOSS_SECONDS),
         // The leaf tries the other hubs. `check_hubs` reports a problem if all are full.
-        IncidentKind::HubFull => (FindingId::HubFull, None, RETENTION_SECONDS, CAPACITY_REMEDY),
-        IncidentKind::HistoryNotReplicated => (
+        IncidentKind::HubFull => warning(FindingId::HubFull, CAPACITY_REMEDY),
+        IncidentKind::HistoryNotReplicated => warning(
             FindingId::HistoryNotReplicated,
-            None,
-            RETENTION_SECONDS,
             "check that the two nodes can reach each other, and that their `max_body` fits the \
              events; until then, leaves that catch up at that hub may miss events",
         ),
-        IncidentKind::HubIsolated => (
+        IncidentKind::HubIsolated => warning(
             FindingId::HubMissing,
-            Some(ONGOING_SECONDS),
-            RETENTION_SECONDS,
             "check the hub's seeds and its network, or run `nebula forget` for the members that \
              will not return",
-        ),
+        )
+        .problem_for(ONGOING_SECONDS),
         // A rejected leaf retries within a minute.
-        IncidentKind::LeafRejected => (
+        IncidentKind::LeafRejected => warning(
             FindingId::LeafRejected,
-            Some(70),
-            RETENTION_SECONDS,
             "check the name and the certificate of that device, and that a member has the tag \
              `nebula.hub`",
-        ),
-        IncidentKind::Other => {
-            (FindingId::UnknownIncident, None, RETENTION_SECONDS, "upgrade the CLI for details")
-        }
+        )
+        .problem_for(70),
+        IncidentKind::Other => warning(FindingId::UnknownIncident, "upgrade the CLI for details"),
         _ => return None,
     };
-    Some(WarningRule { id, problem_seconds, retention_seconds, remedy })
+    Some(rule)
 }

@@ -18,8 +18,8 @@ use crate::doctor::subject::{Subject, Trouble};
 use crate::doctor::traffic::calls::busy_actor_remedy;
 use crate::doctor::traffic::slots::slot_holders;
 use crate::output::age;
-use crate::rows::{Edge, IncidentRow, MemberState, edges};
-use crate::survey::{ClusterSnapshot, reports};
+use crate::rows::{Edge, IncidentRow, MemberState, NodeRow, edges};
+use crate::survey::ClusterSnapshot;
 
 const UNREACHABLE_RELAY_REMEDY: &str = "a relay is running: check that those nodes can reach its \
     address, and that its port is open";
@@ -65,14 +65,6 @@ pub(crate) fn warns_of_loopback(incidents: &[IncidentRow], name: &str) -> bool {
     })
 }
 
-fn is_unresolved(seed: &IncidentRow) -> bool {
-    seed.cause == Some(IncidentCause::UnresolvedName)
-}
-
-fn is_revoked(rejection: &IncidentRow) -> bool {
-    rejection.cause == Some(IncidentCause::CertificateRevoked)
-}
-
 /// The name of the service, if the incident is the overload of a method of actors.
 fn overloaded_keyed_service<'i>(
     incident: &'i IncidentRow,
@@ -80,11 +72,7 @@ fn overloaded_keyed_service<'i>(
 ) -> Option<&'i str> {
     let (name, _) =
         incident.subject.rsplit_once('.').filter(|_| incident.kind == IncidentKind::Overloaded)?;
-    let mut services = snapshot
-        .responses
-        .iter()
-        .flat_map(|response| &response.report)
-        .flat_map(|report| &report.services);
+    let mut services = snapshot.reports().into_iter().flat_map(|(_, report)| &report.services);
     services.any(|service| service.name == name && service.objects.is_some()).then_some(name)
 }
 
@@ -93,31 +81,6 @@ fn classify(incident: &IncidentRow, snapshot: &ClusterSnapshot) -> Option<Findin
     let seconds_since_first = incident.first_ms / 1000;
     let seconds_since_last = incident.last_ms / 1000;
     let rule = rule(incident.kind).filter(|rule| seconds_since_last <= rule.retention_seconds)?;
-
-    let up_nodes = || snapshot.nodes.iter().filter(|node| node.state == MemberState::Up);
-    let relays = || up_nodes().filter(|node| node.is_relay());
-    // An expected warning is never a problem.
-    let is_expected = match incident.kind {
-        IncidentKind::Overloaded => is_burst(incident, snapshot),
-        IncidentKind::NoSeed => {
-            let seed = &incident.subject;
-            // After an outage, a node retries its seeds only when its backoff has passed. A name
-            // that does not resolve is a problem even while the seed's node is up.
-            let is_up = !is_unresolved(incident)
-                && up_nodes().any(|node| {
-                    seed_matches(seed, node.address, node.machine.as_deref().unwrap_or_default())
-                });
-            // The seed's node is already listed as lost or left.
-            let has_departed = snapshot.departures.iter().any(|departure| {
-                !departure.is_forgotten && seed_matches(seed, departure.addr, &departure.machine)
-            });
-            is_up || has_departed
-        }
-        IncidentKind::NoRelay => relays()
-            .filter_map(|relay| relay.metrics.as_ref())
-            .any(|metrics| metrics.uptime_seconds <= RELAY_STARTUP_SECONDS),
-        _ => false,
-    };
 
     let is_ongoing =
         seconds_since_last <= ONGOING_SECONDS && seconds_since_first > seconds_since_last;
@@ -131,8 +94,10 @@ fn classify(incident: &IncidentRow, snapshot: &ClusterSnapshot) -> Option<Findin
             "upgrade the older side as the changelog describes, or stop it: the two releases have no \
              wire version in common"
         }
-        IncidentKind::NoRelay if relays().next().is_some() => UNREACHABLE_RELAY_REMEDY,
-        IncidentKind::NotAdmitted if is_revoked(incident) => REVOKED_REMEDY,
+        IncidentKind::NoRelay if relays(snapshot).next().is_some() => UNREACHABLE_RELAY_REMEDY,
+        IncidentKind::NotAdmitted if incident.cause == Some(IncidentCause::CertificateRevoked) => {
+            REVOKED_REMEDY
+        }
         IncidentKind::CertificateExpiring => {
             crate::doctor::trust::ca_expiry_remedy(&incident.subject).unwrap_or(rule.remedy)
         }
@@ -170,9 +135,41 @@ fn classify(incident: &IncidentRow, snapshot: &ClusterSnapshot) -> Option<Findin
         _ => finding,
     };
 
-    let is_problem =
-        !is_expected && rule.problem_seconds.is_some_and(|seconds| seconds_since_last <= seconds);
-    Some(Finding { is_problem, ..finding })
+    let is_recent = rule.problem_seconds.is_some_and(|seconds| seconds_since_last <= seconds);
+    Some(finding.problem_if(is_recent && !is_expected(incident, snapshot)))
+}
+
+fn up_nodes(snapshot: &ClusterSnapshot) -> impl Iterator<Item = &NodeRow> {
+    snapshot.nodes.iter().filter(|node| node.state == MemberState::Up)
+}
+
+fn relays(snapshot: &ClusterSnapshot) -> impl Iterator<Item = &NodeRow> {
+    up_nodes(snapshot).filter(|node| node.is_relay())
+}
+
+/// An expected warning is never a problem.
+fn is_expected(incident: &IncidentRow, snapshot: &ClusterSnapshot) -> bool {
+    match incident.kind {
+        IncidentKind::Overloaded => is_burst(incident, snapshot),
+        IncidentKind::NoSeed => {
+            let seed = &incident.subject;
+            // After an outage, a node retries its seeds only when its backoff has passed. A name
+            // that does not resolve is a problem even while the seed's node is up.
+            let is_up = incident.cause != Some(IncidentCause::UnresolvedName)
+                && up_nodes(snapshot).any(|node| {
+                    seed_matches(seed, node.address, node.machine.as_deref().unwrap_or_default())
+                });
+            // The seed's node is already listed as lost or left.
+            let has_departed = snapshot.departures.iter().any(|departure| {
+                !departure.is_forgotten && seed_matches(seed, departure.addr, &departure.machine)
+            });
+            is_up || has_departed
+        }
+        IncidentKind::NoRelay => relays(snapshot)
+            .filter_map(|relay| relay.metrics.as_ref())
+            .any(|metrics| metrics.uptime_seconds <= RELAY_STARTUP_SECONDS),
+        _ => false,
+    }
 }
 
 /// The departed members that a rejection keeps out.
@@ -253,7 +250,7 @@ fn is_burst(overload: &IncidentRow, snapshot: &ClusterSnapshot) -> bool {
     // A server rejects the queued and retried calls of one burst until their timeout, so only the
     // callers know that they started together. Hidden nodes report nothing, so the callers that do
     // report must account for at least half of the rejections.
-    let mut edges = edges(&reports(&snapshot.responses));
+    let mut edges = edges(&snapshot.reports());
     edges.retain(|edge| edge.calls.last_failure.is_some() && edge.method() == overload.subject);
     let counts = edges.iter().flat_map(|edge| [edge.calls.failed, edge.calls.unanswered]);
     edges.iter().all(Edge::has_failed_in_a_burst)

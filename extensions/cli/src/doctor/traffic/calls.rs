@@ -17,7 +17,7 @@ use crate::doctor::ids::FindingId;
 use crate::doctor::subject::{Subject, Trouble, UnhealthyWork};
 use crate::output::{age, join_limited, pluralize, shell_word, truncate};
 use crate::rows::{ClusterWork, Edge, FailingWork, ServiceHealth, cluster_work, edges};
-use crate::survey::{ClusterSnapshot, reports};
+use crate::survey::ClusterSnapshot;
 
 /// A node just below the threshold of failing is no evidence that the method works there.
 const HEALTHY_CALLS_PER_FAILURE: u64 = 100;
@@ -35,6 +35,17 @@ struct FailingMethod<'r> {
 }
 
 impl FailingMethod<'_> {
+    /// The other nodes, on which the method works.
+    fn healthy_nodes<'r>(&self, all_edges: &[Edge<'r>]) -> Vec<&'r str> {
+        let is_healthy = |edge: &&Edge<'_>| {
+            let is_other_node = self.edges.iter().all(|it| it.calls.node_id != edge.calls.node_id);
+            let fails_rarely =
+                edge.calls.calls > edge.calls.failed.saturating_mul(HEALTHY_CALLS_PER_FAILURE);
+            edge.method() == self.name && is_other_node && fails_rarely
+        };
+        unique_names(all_edges.iter().filter(is_healthy).filter_map(|it| it.calls.node.as_deref()))
+    }
+
     /// A denied call is the fault of its client, such as a user without permission, unless a
     /// service is denied all its calls.
     fn is_problem(&self) -> bool {
@@ -61,13 +72,11 @@ pub(crate) fn check_calls(snapshot: &ClusterSnapshot) -> Vec<Finding> {
         let is_cycle = blocked_callers(method, &failing).contains(&method.name);
         is_cycle || !failing.iter().any(blocks_method)
     };
-    let work = cluster_work(&reports(&snapshot.responses));
+    let work = cluster_work(&snapshot.reports());
     let mut findings = Vec::from_iter(reported.filter(is_root).map(|method| {
         let finding = describe(method, &failing, &all_edges, &work, snapshot);
-        Finding {
-            remedy: super::cycles::remedy(snapshot, &method.name).or(finding.remedy),
-            ..finding
-        }
+        let remedy = super::cycles::remedy(snapshot, &method.name).or(finding.remedy);
+        Finding { remedy, ..finding }
     }));
     // Only these are problems here, so the others may still have stopped succeeding.
     let mut explained =
@@ -77,7 +86,7 @@ pub(crate) fn check_calls(snapshot: &ClusterSnapshot) -> Vec<Finding> {
     let calls_succeed = failing.is_empty()
         && findings.is_empty()
         && !work.iter().any(ClusterWork::is_rejecting)
-        && FailingWork::new(&reports(&snapshot.responses)).methods().next().is_none();
+        && FailingWork::new(&snapshot.reports()).methods().next().is_none();
     findings.extend(check_work(snapshot, &explained, failing.is_empty()));
     if calls_succeed {
         let served = work.iter().filter(|it| it.is_served());
@@ -95,7 +104,7 @@ pub(crate) fn check_calls(snapshot: &ClusterSnapshot) -> Vec<Finding> {
 /// The edges, without those to nodes that are gone, which other checks report.
 pub(crate) fn live_edges(snapshot: &ClusterSnapshot) -> Vec<Edge<'_>> {
     let live: BTreeSet<_> = snapshot.responses.iter().map(|response| response.id).collect();
-    let mut all_edges = edges(&reports(&snapshot.responses));
+    let mut all_edges = edges(&snapshot.reports());
     all_edges.retain(|edge| edge.calls.node_id.is_none_or(|id| live.contains(&id)));
     all_edges
 }
@@ -161,14 +170,7 @@ fn describe(
     let timeouts = if *cause == FailureCause::Timeout { &edges[..] } else { &[] };
     let nodes = unique_names(edges.iter().filter_map(|edge| edge.calls.node.as_deref()));
     let callers = unique_names(edges.iter().map(|edge| edge.from));
-    let is_healthy = |edge: &&Edge<'_>| {
-        let is_other_node = edges.iter().all(|it| it.calls.node_id != edge.calls.node_id);
-        let fails_rarely =
-            edge.calls.calls > edge.calls.failed.saturating_mul(HEALTHY_CALLS_PER_FAILURE);
-        edge.method() == *name && is_other_node && fails_rarely
-    };
-    let healthy =
-        unique_names(all_edges.iter().filter(is_healthy).filter_map(|it| it.calls.node.as_deref()));
+    let healthy = method.healthy_nodes(all_edges);
     let total = |count: fn(&Edge<'_>) -> u64| edges.iter().map(count).fold(0, u64::saturating_add);
     let failed = total(|edge| edge.calls.failed);
     let calls = total(|edge| edge.calls.calls);
@@ -236,8 +238,7 @@ fn describe(
         nodes: nodes.iter().map(|node| (*node).to_owned()).collect(),
         is_masked: failed == 0 && !fails_multicasts && *cause != FailureCause::Cancelled,
     });
-    let finding = notice(FindingId::CallsFailing, text, remedy).about(subject);
-    Finding { is_problem: method.is_problem(), ..finding }
+    notice(FindingId::CallsFailing, text, remedy).about(subject).problem_if(method.is_problem())
 }
 
 fn unique_names<'r>(names: impl Iterator<Item = &'r str>) -> Vec<&'r str> {
@@ -323,7 +324,7 @@ pub(crate) fn served_methods(
     snapshot: &ClusterSnapshot,
 ) -> BTreeMap<String, Vec<(&str, &MethodReport)>> {
     let mut methods = BTreeMap::<_, Vec<_>>::new();
-    for (node, report) in reports(&snapshot.responses) {
+    for (node, report) in snapshot.reports() {
         for method in report.methods.iter().filter(|it| !is_internal_service(&it.service)) {
             let name = format!("{}.{}", method.service, method.method);
             methods.entry(name).or_default().push((node, method));

@@ -9,14 +9,13 @@ use crate::doctor::ids::FindingId;
 use crate::doctor::subject::{Subject, Trouble};
 use crate::output::join_limited;
 use crate::rows::{ClusterWork, WorkRow, cluster_work, work_rows};
-use crate::survey::{ClusterSnapshot, reports};
+use crate::survey::ClusterSnapshot;
 
 pub(crate) fn check_changes(snapshot: &ClusterSnapshot) -> Vec<Finding> {
-    let rows = work_rows(&reports(&snapshot.responses));
+    let rows = work_rows(&snapshot.reports());
     let mut findings = Vec::from_iter(quiet(&rows));
     findings.extend(surges(&rows));
-    findings
-        .extend(cluster_work(&reports(&snapshot.responses)).into_iter().filter_map(routine_errors));
+    findings.extend(cluster_work(&snapshot.reports()).into_iter().filter_map(routine_errors));
     findings
 }
 
@@ -32,7 +31,7 @@ fn list(rows: &[WorkRow], is_listed: fn(&WorkRow) -> bool) -> Option<String> {
             row.name, row.per_second, row.baseline_per_second
         )
     };
-    (!rows.is_empty()).then(|| join_limited(&Vec::from_iter(rows.iter().map(describe)), 5))
+    (!rows.is_empty()).then(|| join_limited(rows.iter().map(describe), 5))
 }
 
 fn quiet(rows: &[WorkRow]) -> Option<Finding> {
@@ -67,7 +66,7 @@ fn routine_errors(mut work: ClusterWork<'_>) -> Option<Finding> {
     let text = format!(
         "`{}` returns \"not found\" or client errors far more often on {}: {} % instead of {} %{}",
         work.name,
-        join_limited(&Vec::from_iter(work.nodes.iter().map(|(node, _)| *node)), 4),
+        join_limited(work.nodes.iter().map(|(node, _)| *node), 4),
         percent(work.total(|it| errors(&it.recent)), work.total(|it| it.recent.finished())),
         percent(work.total(|it| errors(&it.baseline)), work.total(|it| it.baseline.finished())),
         example.map(describe_example).unwrap_or_default(),

@@ -10,7 +10,7 @@ use crate::doctor::finding::{Finding, notice};
 use crate::doctor::ids::FindingId;
 use crate::doctor::subject::Subject;
 use crate::rows::Edge;
-use crate::survey::{ClusterSnapshot, reports};
+use crate::survey::ClusterSnapshot;
 
 const MIN_FAILURES: u64 = 3;
 const MAX_AGE: Duration = Duration::from_secs(15);
@@ -20,7 +20,7 @@ const REMEDY: &str = "more nodes or a longer queue will not help. Pass the data 
     `max_concurrent`";
 
 pub(crate) fn check_cycles(snapshot: &ClusterSnapshot) -> Vec<Finding> {
-    let finding = |(service, path): (&str, Vec<Edge<'_>>)| {
+    let findings = cycles(snapshot).into_iter().map(|(service, path)| {
         let calls = Vec::from_iter(path.iter().map(|edge| format!("`{}`", edge.method())));
         let text = format!(
             "deadlock through the call cycle {service} → {}: these calls wait for {service}, \
@@ -29,8 +29,8 @@ pub(crate) fn check_cycles(snapshot: &ClusterSnapshot) -> Vec<Finding> {
         );
         let services = path.iter().map(|edge| edge.calls.service.clone()).collect();
         notice(FindingId::CallCycle, text, REMEDY).about(Subject::Cycle(services))
-    };
-    cycles(snapshot).into_iter().map(finding).collect()
+    });
+    findings.collect()
 }
 
 /// The remedy for any failure of a method whose service is in a deadlock.
@@ -43,7 +43,7 @@ pub(crate) fn remedy(snapshot: &ClusterSnapshot, method: &str) -> Option<String>
 /// The saturated services whose calls from their own callees fail, each with the shortest cycle.
 fn cycles(snapshot: &ClusterSnapshot) -> BTreeMap<&str, Vec<Edge<'_>>> {
     let edges = live_edges(snapshot);
-    let reports = reports(&snapshot.responses);
+    let reports = snapshot.reports();
     let mut cycles = BTreeMap::new();
     for last in &edges {
         let (calls, service) = (last.calls, &*last.calls.service);

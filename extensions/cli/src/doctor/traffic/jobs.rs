@@ -84,7 +84,7 @@ async fn check_tables(node: &Node, queues: &[KnownQueue]) -> Vec<Finding> {
                           missing, as in `nebula jobs migration`";
             findings.push(notice(FindingId::JobsMigrating, text, remedy));
         } else if !statuses.is_empty() {
-            let statuses = join_limited(&Vec::from_iter(statuses), 3);
+            let statuses = join_limited(statuses, 3);
             let text = format!(
                 "the migration of the jobs table in `{location}` is unfinished: {statuses}"
             );

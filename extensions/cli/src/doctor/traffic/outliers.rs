@@ -31,10 +31,8 @@ pub(super) fn error_outliers(
         by_target.entry((edge.method(), edge.calls.node.as_deref())).or_default().push(edge);
     }
     for (name, nodes) in served_methods(snapshot) {
-        let add = |(calls, errors): (u64, u64), (_, it): &(_, &MethodReport)| {
-            (calls.saturating_add(it.calls), errors.saturating_add(it.errors))
-        };
-        let (all_calls, all_errors) = nodes.iter().fold((0, 0), add);
+        let all_calls = nodes.iter().map(|(_, method)| method.calls).fold(0, u64::saturating_add);
+        let all_errors = nodes.iter().map(|(_, method)| method.errors).fold(0, u64::saturating_add);
         for (node, MethodReport { calls, errors, .. }) in &nodes {
             let percent = |errors: u64, calls: u64| errors.saturating_mul(100) / calls.max(1);
             let peer_calls = all_calls - calls;
@@ -69,11 +67,9 @@ pub(super) fn error_outliers(
             }
             explained.insert(name.clone());
             // Without an ejection, the errors may belong to the keys that this node gets.
-            findings.push(Finding {
-                is_problem: is_ejected,
-                subject: Subject::work(WorkKind::Call, &name, Trouble::Outlier, &[node]),
-                ..notice(FindingId::ErrorOutlier, text, remedy)
-            });
+            let subject = Subject::work(WorkKind::Call, &name, Trouble::Outlier, &[node]);
+            let finding = notice(FindingId::ErrorOutlier, text, remedy).about(subject);
+            findings.push(finding.problem_if(is_ejected));
         }
     }
     findings

@@ -6,7 +6,7 @@ use std::time::Duration;
 use nebula::diagnostics::MethodReport;
 
 use crate::output::{age, join_limited};
-use crate::survey::{ClusterSnapshot, reports};
+use crate::survey::ClusterSnapshot;
 
 /// A method that has not succeeded for this long holds its slots because it hangs.
 const MIN_HANG_TIME: Duration = Duration::from_secs(10);
@@ -27,7 +27,7 @@ pub(crate) fn slot_holders(
     nodes: &[impl AsRef<str>],
 ) -> Option<SlotHolders> {
     let (service, _) = method.rsplit_once('.')?;
-    let overloaded = reports(&snapshot.responses).into_iter().filter_map(|(node, report)| {
+    let overloaded = snapshot.reports().into_iter().filter_map(|(node, report)| {
         let instance = report.services.iter().find(|it| it.name == service)?;
         nodes.iter().any(|it| it.as_ref() == node).then_some((node, report, instance))
     });
@@ -41,7 +41,7 @@ pub(crate) fn slot_holders(
     // Otherwise the limit is the method's own or an adaptive one, which the report does not give.
     let slots = instance.max_concurrent;
     let is_full = instance.running >= slots - slots / 10;
-    let list = join_limited(&Vec::from_iter(running.iter().map(|it| describe(it))), 2);
+    let list = join_limited(running.iter().map(|it| describe(it)), 2);
     let mut text = if is_full {
         format!("; the {slots} slots on {node} are held by {list}")
     } else {
@@ -49,7 +49,7 @@ pub(crate) fn slot_holders(
     };
     if let Some(callers) = snapshot.in_flight.get(&(service.to_owned(), node.to_owned())) {
         let callers = callers.iter().map(|(caller, count)| format!("{count} from {caller}"));
-        text += &format!("; calls in flight: {}", join_limited(&Vec::from_iter(callers), 3));
+        text += &format!("; calls in flight: {}", join_limited(callers, 3));
     }
 
     let is_neighbour = is_full && holder != method && top.running > instance.running / 2;

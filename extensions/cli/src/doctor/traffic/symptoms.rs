@@ -12,14 +12,14 @@ use crate::doctor::ids::FindingId;
 use crate::doctor::subject::{Subject, Trouble};
 use crate::output::{age, join_limited, latency};
 use crate::rows::{Edge, edges, micros};
-use crate::survey::{ClusterSnapshot, reports};
+use crate::survey::ClusterSnapshot;
 
 /// A handler seems to time out by itself if at least this many calls run, each for this long.
 const MIN_WAITING_CALLS: u32 = 10;
 const MIN_HANDLER_TIMEOUT: Duration = Duration::from_millis(100);
 
 pub(crate) fn check_crash_loops(snapshot: &ClusterSnapshot) -> Vec<Finding> {
-    let all_edges = edges(&reports(&snapshot.responses));
+    let all_edges = edges(&snapshot.reports());
     let findings = snapshot.incidents.iter().filter(|it| it.is_crash_loop).map(|incident| {
         let name = &incident.subject;
         let served = snapshot.nodes.iter().filter(|node| node.name == *name);
@@ -41,24 +41,21 @@ pub(crate) fn check_crash_loops(snapshot: &ClusterSnapshot) -> Vec<Finding> {
             age(incident.last_ms / 1000),
         );
         if !failing.is_empty() {
-            text += &format!("; calls of {} fail", join_limited(&Vec::from_iter(&failing), 4));
+            text += &format!("; calls of {} fail", join_limited(&failing, 4));
         }
         let remedy = format!(
             "look for a panic, an OOM kill or a failing liveness probe in the logs of {name} and \
              of its supervisor"
         );
-        let finding = notice(FindingId::CrashLoop, text, remedy);
-        Finding {
-            is_problem: !failing.is_empty(),
-            ..finding.about(Subject::Restarting(name.clone()))
-        }
+        let finding = notice(FindingId::CrashLoop, text, remedy).problem_if(!failing.is_empty());
+        finding.about(Subject::Restarting(name.clone()))
     });
     findings.collect()
 }
 
 /// Reports live nodes that some nodes cannot reach.
 pub(crate) fn check_links(snapshot: &ClusterSnapshot) -> Vec<Finding> {
-    let reports = reports(&snapshot.responses);
+    let reports = snapshot.reports();
     let all_edges = live_edges(snapshot);
     let mut findings = Vec::new();
     for target in snapshot.responses.iter().filter(|response| response.report.is_ok()) {
@@ -105,11 +102,8 @@ pub(crate) fn check_links(snapshot: &ClusterSnapshot) -> Vec<Finding> {
         } else {
             Subject::Absent(vec![target.name.clone()])
         };
-        findings.push(Finding {
-            is_problem: all_edges.iter().any(is_lost_call),
-            subject,
-            ..notice(FindingId::PartialPartition, text, remedy)
-        });
+        let finding = notice(FindingId::PartialPartition, text, remedy).about(subject);
+        findings.push(finding.problem_if(all_edges.iter().any(is_lost_call)));
     }
     findings
 }

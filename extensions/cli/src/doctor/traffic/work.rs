@@ -20,7 +20,7 @@ use crate::doctor::ids::FindingId;
 use crate::doctor::subject::{Subject, Trouble};
 use crate::output::{age, join_limited, latency, shell_word, truncate};
 use crate::rows::{ClusterWork, cluster_work, micros, quorum_rows};
-use crate::survey::{ClusterSnapshot, reports};
+use crate::survey::ClusterSnapshot;
 
 const MAX_ERROR_CHARS: usize = 300;
 
@@ -34,7 +34,7 @@ pub(crate) fn check_work(
     explained: &BTreeSet<String>,
     are_callers_served: bool,
 ) -> Vec<Finding> {
-    let all = cluster_work(&reports(&snapshot.responses));
+    let all = cluster_work(&snapshot.reports());
     let jobs = all.iter().filter(|work| work.kind == WorkKind::Job);
     let job_conditions = BTreeSet::from_iter(
         jobs.flat_map(|job| job.conditions().into_iter().map(|condition| (&job.name, condition))),
@@ -100,17 +100,8 @@ fn describe(
     has_stopped: bool,
     snapshot: &ClusterSnapshot,
 ) -> Finding {
-    let has_only_client_errors = all.has_only_client_errors();
-    let is_affected = |report: &WorkReport| {
-        let has_errors = report.recent.failed() > 0
-            || report.recent.errors > 0
-            || report.streak.failed() > 0
-            || has_only_client_errors && report.streak.client_errors > 0;
-        report.conditions().contains(&condition)
-            || condition == WorkCondition::Failing && has_errors
-    };
     let (nodes, others): (Vec<_>, Vec<_>) =
-        all.nodes.iter().cloned().partition(|(_, report)| is_affected(report));
+        all.nodes.iter().cloned().partition(|(_, report)| is_affected(report, all, condition));
     let work = ClusterWork { kind: all.kind, name: all.name.clone(), nodes };
     let affected = Vec::from_iter(work.nodes.iter().map(|(node, _)| *node));
 
@@ -182,10 +173,19 @@ fn describe(
     finding.about(Subject::work(work.kind, &work.name, trouble, &affected))
 }
 
+/// Whether the condition of `all` the work shows in the report of one node.
+fn is_affected(report: &WorkReport, all: &ClusterWork<'_>, condition: WorkCondition) -> bool {
+    let has_errors = report.recent.failed() > 0
+        || report.recent.errors > 0
+        || report.streak.failed() > 0
+        || report.streak.client_errors > 0 && all.has_only_client_errors();
+    report.conditions().contains(&condition) || condition == WorkCondition::Failing && has_errors
+}
+
 /// Removes the list of absent members from `text` if the method's quorum tolerates no failure,
 /// because the finding about that quorum already has the list.
 fn without_reported_absences(text: String, method: &str, snapshot: &ClusterSnapshot) -> String {
-    let quorums = quorum_rows(&reports(&snapshot.responses));
+    let quorums = quorum_rows(&snapshot.reports());
     let quorum = method.rsplit_once('.').and_then(|(service, _)| quorums.get(service));
     match quorum.filter(|it| it.tolerance <= 0).and_then(|it| it.absences.as_ref()) {
         Some(absences) => text.replace(&format!("; {absences}"), ""),
@@ -206,11 +206,8 @@ fn failing(
     // The streak is counted instead of the recent units if the work has stopped, or is so rare that
     // it has no recent units.
     let counts = |report: &WorkReport, count: fn(&WorkCounts) -> u64| {
-        count(if report.recent.finished() > 0 && !has_stopped {
-            &report.recent
-        } else {
-            &report.streak
-        })
+        let is_recent = report.recent.finished() > 0 && !has_stopped;
+        count(if is_recent { &report.recent } else { &report.streak })
     };
     let unsuccessful = work.total(|report| {
         counts(report, |it| it.finished().saturating_sub(it.succeeded).saturating_sub(it.not_found))
@@ -229,7 +226,7 @@ fn failing(
         text += &format!(", mostly for the key `{}`", truncate(key, 100));
     }
     if example(work, WorkCondition::Failing).is_none() && !work.causes().is_empty() {
-        text += &format!(" ({})", join_limited(&Vec::from_iter(work.causes().into_keys()), 4));
+        text += &format!(" ({})", join_limited(work.causes().into_keys(), 4));
     }
 
     let id = if work.is_served() { FindingId::CallsFailing } else { FindingId::WorkFailing };
@@ -305,7 +302,7 @@ fn has_no_slots(work: &ClusterWork<'_>, snapshot: &ClusterSnapshot) -> bool {
     let is_method = matches!(work.kind, WorkKind::Call | WorkKind::Actor);
     let service_name = work.name.rsplit_once('.').filter(|_| is_method).map(|(service, _)| service);
 
-    reports(&snapshot.responses).into_iter().any(|(node, report)| {
+    snapshot.reports().into_iter().any(|(node, report)| {
         let on_node = work.nodes.iter().find(|(name, _)| *name == node);
         let running = on_node.map(|(_, calls)| calls.running);
         let service = report.services.iter().find(|service| Some(&*service.name) == service_name);

@@ -35,7 +35,7 @@ pub(super) fn check_lost_revocations(members: &Members<'_>, cli: &CliTrust) -> O
     let revoked = cli.private_revocations.iter().map(|revocation| {
         format!("`{}` (issued up to {})", revocation.name, Utc(revocation.issued_until))
     });
-    let revoked = join_limited(&Vec::from_iter(revoked), 8);
+    let revoked = join_limited(revoked, 8);
 
     // A revocation that no member has sent is lost only if the CLI has received all of theirs.
     let most_complete = members.statuses().max_by_key(|status| status.revocations)?;

@@ -99,10 +99,8 @@ impl Results {
         entries.into_iter().try_for_each(|entry| self.add(entry))
     }
 
-    pub(super) fn add(
-        &mut self,
-        Entry { node, result, elapsed }: Entry<Json, Json>,
-    ) -> CommandResult {
+    pub(super) fn add(&mut self, entry: Entry<Json, Json>) -> CommandResult {
+        let Entry { node, result, elapsed } = entry;
         self.counts.add(&result);
         self.names.insert(node.name.to_string());
         if self.output == Output::Table {
@@ -121,17 +119,14 @@ impl Results {
             Executed::No => "no",
             Executed::Unknown => "unknown",
         };
-        let ok = result.is_ok();
-        let value = result.as_deref().ok();
-        let elapsed_ms = elapsed.as_millis();
         let line = ResultLine {
             node: &node.name,
             id: node.id.to_string(),
-            ok,
-            value,
+            ok: result.is_ok(),
+            value: result.as_deref().ok(),
             error,
             executed,
-            elapsed_ms,
+            elapsed_ms: elapsed.as_millis(),
         };
         let line =
             serde_json::to_string(&line).map_err(|it| CommandError::MayHaveRun(it.to_string()))?;
@@ -211,7 +206,7 @@ impl OutcomeCounts {
             Self { succeeded: 1.., .. } => Err(CommandError::Partial(text)),
             Self { may_have_run: 1.., .. } => Err(CommandError::MayHaveRun(text)),
             Self { application_errors: 1.., .. } => Err(CommandError::Failed(text)),
-            _ => Err(CommandError::not_run(text, self.denied > 0)),
+            _ => Err(CommandError::not_run_or_denied(text, self.denied > 0)),
         }
     }
 }

@@ -23,7 +23,7 @@ use super::targets::Targets;
 use super::{Json, Request};
 use crate::cli::{CallCommand, inventory};
 use crate::commands::call::with_headers;
-use crate::error::{CommandError, CommandResult, with_timeout_option};
+use crate::error::{CommandError, CommandResult, not_run, usage, with_timeout_option};
 use crate::files;
 use crate::output::{self, join_limited};
 use crate::values::MethodName;
@@ -82,7 +82,7 @@ impl<'a> Rollout<'a> {
             rolling = rolling.pause(Duration::ZERO);
         }
         let entries = rolling.stop_on(stopped(self.stop.subscribe())).stream().await;
-        let entries = entries.map_err(|error| CommandError::NotRun(error.to_string()))?;
+        let entries = entries.map_err(not_run)?;
 
         // The first Ctrl-C stops the rollout after the calls in flight, and the second cancels
         // them.
@@ -125,7 +125,7 @@ impl<'a> Rollout<'a> {
 
         if self.command.method.service.contains('@') {
             let advice = "cannot check the health of other clusters; omit `--health-check`";
-            return Err(CommandError::Usage(advice.into()));
+            return Err(usage(advice));
         }
 
         let check = self.node.call_raw(service, method, json!([]));
@@ -134,9 +134,7 @@ impl<'a> Rollout<'a> {
         } else {
             check.available_nodes().is_empty().then(|| check.why())
         };
-        why.map_or(Ok(()), |why| {
-            Err(CommandError::NotRun(format!("invalid `--health-check`: {why}")))
-        })
+        why.map_or(Ok(()), |why| Err(not_run(format!("invalid `--health-check`: {why}"))))
     }
 
     /// Adds each entry to `results` and to the list for its outcome, and ends each batch.

@@ -12,7 +12,7 @@ use nebula::Node;
 use nebula::diagnostics::NodeReport;
 use nebula::nodes::NodeInfo;
 
-use crate::error::CommandError;
+use crate::error::{CommandError, not_run};
 use crate::output::confirm::confirm;
 use crate::output::{self, join_limited};
 use crate::rows::{NamedReport, quorums, remote_nodes};
@@ -118,7 +118,7 @@ pub(super) async fn check(
         [&declared, &called].map(|quorums| quorums.iter().find_map(|quorum| quorum.loss(selected)));
     let Some(text) = refusal.as_ref().or(warning.as_ref()) else { return Ok(declared) };
     if refusal.is_some() && !is_interactive {
-        return Err(CommandError::NotRun(format!("{text}; add `--force` to drain anyway")));
+        return Err(not_run(format!("{text}; add `--force` to drain anyway")));
     }
 
     output::note(text);

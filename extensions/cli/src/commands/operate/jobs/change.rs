@@ -278,7 +278,7 @@ async fn check_not_blocked(runners: &JobAdminClient, ids: &[JobId]) -> CommandRe
 }
 
 fn format_ids(ids: &[JobId]) -> String {
-    join_limited(&Vec::from_iter(ids.iter().map(JobId::to_string)), MAX_LISTED_IDS)
+    join_limited(ids.iter().map(JobId::to_string), MAX_LISTED_IDS)
 }
 
 #[cfg(test)]

@@ -14,7 +14,7 @@ use serde_json::json;
 
 use self::change::{CANCEL, DELETE, HOLD, RETRY};
 use crate::cli::jobs::{JobsAction, JobsCommand};
-use crate::error::{CommandError, CommandResult};
+use crate::error::{CommandError, CommandResult, not_run, usage};
 use crate::output::{self, Output, age, join_limited};
 use crate::survey::jobs::{fetch_counts, paused_methods};
 
@@ -29,15 +29,14 @@ pub(crate) fn print_migration(command: &JobsCommand) -> CommandResult {
 pub(crate) async fn jobs(node: &Node, command: &JobsCommand, output: Output) -> CommandResult {
     let queues = select_queues(node, command.queue.as_deref())?;
     let Some(action) = &command.action else { return counts(node, &queues, output).await };
-    let runners = match &queues[..] {
-        [queue] => queue.client(node).map_err(CommandError::NotRun)?,
-        _ => {
-            return Err(CommandError::Usage(format!(
-                "the cluster has several queues; select one with `--queue`: {}",
-                names(&queues)
-            )));
-        }
+    let [queue] = &queues[..] else {
+        let names = names(&queues);
+        return Err(usage(format!(
+            "the cluster has several queues; select one with `--queue`: {names}"
+        )));
     };
+    let runners = queue.client(node).map_err(not_run)?;
+
     match action {
         JobsAction::List { filter, after, limit } => {
             let jobs = runners.list(filter.page(*after, *limit)).await.map_err(query_error)?;
@@ -56,11 +55,11 @@ pub(crate) async fn jobs(node: &Node, command: &JobsCommand, output: Output) -> 
         JobsAction::Hold(jobs) => change::run(&runners, HOLD, jobs, output).await,
         JobsAction::Delete(jobs) => change::run(&runners, DELETE, jobs, output).await,
         JobsAction::Cancel(jobs) => change::run(&runners, CANCEL, jobs, output).await,
-        JobsAction::Pause(it) => {
-            change::warn_if_not_served(node, &it.method);
-            change::set_paused(&runners, &it.method, true, output).await
+        JobsAction::Pause(name) => {
+            change::warn_if_not_served(node, &name.method);
+            change::set_paused(&runners, &name.method, true, output).await
         }
-        JobsAction::Resume(it) => change::set_paused(&runners, &it.method, false, output).await,
+        JobsAction::Resume(name) => change::set_paused(&runners, &name.method, false, output).await,
         JobsAction::Migration { .. } => print_migration(command),
     }
 }
@@ -71,8 +70,8 @@ fn select_queues(node: &Node, name: Option<&str>) -> Result<Vec<KnownQueue>, Com
         .partition(|queue| name.is_none_or(|name| name == queue.name));
     match (chosen.is_empty(), others.is_empty()) {
         (false, _) => Ok(chosen),
-        (true, true) => Err(CommandError::NotRun("no node runs background jobs".to_owned())),
-        (true, false) => Err(CommandError::NotRun(format!(
+        (true, true) => Err(not_run("no node runs background jobs")),
+        (true, false) => Err(not_run(format!(
             "queue `{}` has no runner; available queues: {}",
             name.unwrap_or_default(),
             names(&others)
@@ -81,11 +80,11 @@ fn select_queues(node: &Node, name: Option<&str>) -> Result<Vec<KnownQueue>, Com
 }
 
 fn names(queues: &[KnownQueue]) -> String {
-    join_limited(&Vec::from_iter(queues.iter().map(|queue| &queue.name)), 10)
+    join_limited(queues.iter().map(|queue| &queue.name), 10)
 }
 
 fn query_error(error: CallError<String>) -> CommandError {
-    CommandError::not_run(error.to_string(), error.is_denied_by_policy())
+    CommandError::not_run_or_denied(error.to_string(), error.is_denied_by_policy())
 }
 
 async fn counts(node: &Node, queues: &[KnownQueue], output: Output) -> CommandResult {
@@ -100,12 +99,11 @@ async fn counts(node: &Node, queues: &[KnownQueue], output: Output) -> CommandRe
     }));
     let all = || queues.iter().zip(&responses);
     if output == Output::Json {
-        let queue =
-            |((queue, counts), paused): ((&KnownQueue, &Result<Vec<JobCount>, String>), _)| {
-                json!({ "queue": queue.name, "runners": queue.runners, "paused": paused,
-                    "counts": counts.as_ref().ok(), "error": counts.as_ref().err() })
-            };
-        output::json(&all().zip(&paused).map(queue).collect(), output)?;
+        let values = all().zip(&paused).map(|((queue, counts), paused)| {
+            json!({ "queue": queue.name, "runners": queue.runners, "paused": paused,
+                "counts": counts.as_ref().ok(), "error": counts.as_ref().err() })
+        });
+        output::json(&values.collect(), output)?;
     } else {
         for ((queue, counts), paused) in all().zip(&paused) {
             output::text(&format!("{}, run by {}", queue.name, join_limited(&queue.runners, 5)))?;
@@ -116,7 +114,7 @@ async fn counts(node: &Node, queues: &[KnownQueue], output: Output) -> CommandRe
         }
     }
     let failed = all().find_map(|(queue, counts)| Some((&queue.name, counts.as_ref().err()?)));
-    failed.map_or(Ok(()), |(name, error)| Err(CommandError::NotRun(format!("{name}: {error}"))))
+    failed.map_or(Ok(()), |(name, error)| Err(not_run(format!("{name}: {error}"))))
 }
 
 fn print_counts(counts: &[JobCount]) -> CommandResult {
@@ -216,10 +214,8 @@ fn show(details: &JobDetails, blocker: Option<&Job>, output: Output) -> CommandR
         return Ok(());
     }
     let rows = log.iter().map(|entry| {
-        let runner = entry.runner.clone();
-        let outcome = entry.outcome.clone();
-        let error = entry.error.clone();
-        vec![entry.attempt.to_string(), relative_time(entry.at_ms), runner, outcome, error]
+        let texts = [&entry.runner, &entry.outcome, &entry.error].map(String::clone);
+        [entry.attempt.to_string(), relative_time(entry.at_ms)].into_iter().chain(texts).collect()
     });
     output::line("")?;
     output::table(&["ATTEMPT", "FINISHED", "RUNNER", "OUTCOME", "ERROR"], &["RUNNER"], rows)
