@@ -95,7 +95,7 @@ impl BatchSize {
 fn batch(text: &str) -> Result<BatchSize, &'static str> {
     let size = match text.strip_suffix('%') {
         Some(share) => {
-            share.parse().ok().filter(|it| (1..=100).contains(it)).map(BatchSize::Percent)
+            share.parse().ok().filter(|percent| (1..=100).contains(percent)).map(BatchSize::Percent)
         }
         None => text.parse().ok().map(BatchSize::Nodes),
     };

@@ -31,7 +31,8 @@ impl CliCertificate {
         }
         let dir = std::env::var_os(CERTS_VARIABLE).filter(|dir| !dir.is_empty());
         let certs = dir.map(|dir| Self::read(dir.as_ref())).transpose()?;
-        Ok(certs.filter(|it| options.realm.as_ref().is_none_or(|realm| *realm == it.id.realm)))
+        Ok(certs
+            .filter(|certs| options.realm.as_ref().is_none_or(|realm| *realm == certs.id.realm)))
     }
 
     /// A node name that the certificate covers.

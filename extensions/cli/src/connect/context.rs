@@ -41,7 +41,10 @@ impl ContextDir {
     /// The context selected with `nebula context use`.
     pub(crate) fn current() -> Result<Option<(String, Context)>, CommandError> {
         let Ok(contexts) = Self::open() else { return Ok(None) };
-        contexts.current_name().map(|name| contexts.read(&name).map(|it| (name, it))).transpose()
+        contexts
+            .current_name()
+            .map(|name| contexts.read(&name).map(|context| (name, context)))
+            .transpose()
     }
 
     pub(crate) fn current_name(&self) -> Option<String> {

@@ -123,7 +123,7 @@ fn configured_node(variables: &EnvVars) -> Option<(String, SocketAddr)> {
         // Other programs also use variables that end in `__LISTEN`.
         let is_node = prefix == "NODE"
             || realm.is_some()
-            || [COOKIE_VARIABLE, CERTS_VARIABLE].iter().any(|it| variables.contains_key(*it));
+            || [COOKIE_VARIABLE, CERTS_VARIABLE].iter().any(|name| variables.contains_key(*name));
         is_node.then(|| (realm.map_or(DEFAULT_REALM, String::as_str).to_owned(), addr))
     })
 }

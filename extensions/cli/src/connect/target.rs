@@ -81,7 +81,7 @@ impl TargetCluster {
         local.retain(|realm| matches_realm(realm));
         // Containers may share a runtime directory, so the realm in the environment comes first.
         let env_node = super::processes::from_env()
-            .filter(|it| it.realm != DEFAULT_REALM && matches_realm(&it.realm));
+            .filter(|node| node.realm != DEFAULT_REALM && matches_realm(&node.realm));
         if let Some(node) = env_node.filter(|_| !local.is_empty()) {
             local.retain(|realm| *realm == node.realm);
             if local.is_empty() {
@@ -95,8 +95,8 @@ impl TargetCluster {
                 node_processes.into_iter().find(|node| node.realm == realm && node.is_same_user);
             let cookie = node.as_ref().and_then(|node| node.cookie.clone());
             // A secret that the CLI reads from its own file is reloaded during a rotation.
-            let cookie = cookie.filter(|it| {
-                env::var_os(COOKIE_VARIABLE).is_none() && !is_in_cookie_file(it, &realm)
+            let cookie = cookie.filter(|cookie| {
+                env::var_os(COOKIE_VARIABLE).is_none() && !is_in_cookie_file(cookie, &realm)
             });
             let target = Self { realm, cookie, is_realm_known: true, ..base };
             return target.with_fallback_certs(node.and_then(|node| node.certs));

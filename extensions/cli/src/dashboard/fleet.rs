@@ -18,14 +18,16 @@ pub(super) struct LeafQuery {
 }
 
 pub(super) fn hubs_json(snapshot: &ClusterSnapshot) -> Value {
-    let hubs =
-        snapshot.nodes.iter().filter(|it| has_hub_tag(&it.tags) && it.state != MemberState::Left);
+    let hubs = snapshot
+        .nodes
+        .iter()
+        .filter(|node| has_hub_tag(&node.tags) && node.state != MemberState::Left);
     let rows = hubs.map(|hub| {
-        let response = snapshot.responses.iter().find(|it| it.id.to_string() == hub.id);
-        let report = response.and_then(|it| it.report.as_ref().ok()?.hub.as_ref());
+        let response = snapshot.responses.iter().find(|response| response.id.to_string() == hub.id);
+        let report = response.and_then(|response| response.report.as_ref().ok()?.hub.as_ref());
         json!({
             "name": hub.name, "id": hub.id, "state": hub.state,
-            "leaves": report.map(|it| it.leaves), "capacity": report.map(|it| it.capacity),
+            "leaves": report.map(|hub| hub.leaves), "capacity": report.map(|hub| hub.capacity),
         })
     });
     rows.collect()

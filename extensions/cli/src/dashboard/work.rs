@@ -159,7 +159,7 @@ pub(super) async fn work_json(node: &Node, name: &str, reports: &[NamedReport<'_
     let found = ClusterSamples::fetch(node, Some(name), None).await;
     let all = cluster_work(reports);
     json!({
-        "work": Vec::from_iter(all.iter().filter(|it| it.name == name).flat_map(ClusterWork::node_rows)),
+        "work": Vec::from_iter(all.iter().filter(|work| work.name == name).flat_map(ClusterWork::node_rows)),
         "samples": example_rows(&found.replies, SystemTime::now()),
         "missing": found.describe_missing(),
     })

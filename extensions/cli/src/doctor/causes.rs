@@ -59,7 +59,7 @@ impl Dependencies {
         for edge in edges(&reports) {
             let Some(caller) = edge.calls.caller.as_deref() else { continue };
             calls.insert((caller, edge.method()));
-            if edge.failure().is_some_and(|it| Trouble::from_cause(it.cause).is_delay()) {
+            if edge.failure().is_some_and(|last| Trouble::from_cause(last.cause).is_delay()) {
                 delayed.entry(caller).or_default().insert(edge.method());
             }
         }
@@ -89,7 +89,7 @@ impl Dependencies {
 
         all.voters.extend(snapshot.voters.iter().map(|voter| voter.name.clone()));
         let standbys =
-            snapshot.services.iter().filter(|it| it.causes.contains(&ServiceCause::Standby));
+            snapshot.services.iter().filter(|row| row.causes.contains(&ServiceCause::Standby));
         all.singletons.extend(standbys.map(|row| row.service.clone()));
         all
     }
@@ -102,12 +102,16 @@ impl Dependencies {
         };
         match (cause, effect) {
             // Causes on a node or its machine.
-            (Subject::Rejected(names), Absent(nodes)) => names.iter().any(|it| nodes.contains(it)),
+            (Subject::Rejected(names), Absent(nodes)) => {
+                names.iter().any(|name| nodes.contains(name))
+            }
             (Restarting(node), Absent(nodes)) => nodes.contains(node),
             (Restarting(node), _) => self.absence_explains(std::slice::from_ref(node), effect),
-            (Absent(nodes), Subject::ReverseLink(from)) => from.iter().any(|it| nodes.contains(it)),
+            (Absent(nodes), Subject::ReverseLink(from)) => {
+                from.iter().any(|node| nodes.contains(node))
+            }
             (Absent(nodes), _) => self.absence_explains(nodes, effect),
-            (Starved(starved), Stalled(nodes)) => nodes.iter().all(|it| starved.contains(it)),
+            (Starved(starved), Stalled(nodes)) => nodes.iter().all(|node| starved.contains(node)),
             (Subject::Blocked(nodes), Work(work)) => {
                 work.trouble.is_delay() && work.is_only_on(nodes)
             }
@@ -117,7 +121,9 @@ impl Dependencies {
 
             // Singletons and periodic jobs need locks, which need the voters.
             (Voter(_), Locks) => true,
-            (Locks, Unserved(services)) => services.iter().any(|it| self.singletons.contains(it)),
+            (Locks, Unserved(services)) => {
+                services.iter().any(|service| self.singletons.contains(service))
+            }
             (Locks, Work(work)) => work.kind == WorkKind::Periodic && work.trouble.is_error(),
 
             // Causes in a service or method. The text of a denial has the method in backticks.
@@ -163,7 +169,10 @@ impl Dependencies {
     /// Whether `effect` can follow from these nodes being down or unreachable.
     fn absence_explains(&self, nodes: &[String], effect: &Subject) -> bool {
         let serves = |service: &str| {
-            nodes.iter().filter_map(|node| self.served.get(node)).any(|it| it.contains(service))
+            nodes
+                .iter()
+                .filter_map(|node| self.served.get(node))
+                .any(|served| served.contains(service))
         };
         match effect {
             Subject::Seed(name) | Subject::Voter(name) => nodes.contains(name),

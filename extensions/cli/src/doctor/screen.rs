@@ -100,7 +100,9 @@ impl Screen {
             Brevity::Verbose | Brevity::Folded => {
                 self.lines.extend(with_remedies(&verdict.ignored, ""));
             }
-            Brevity::Short => verdict.ignored.iter().for_each(|it| self.shortened(it, "")),
+            Brevity::Short => {
+                verdict.ignored.iter().for_each(|finding| self.shortened(finding, ""))
+            }
             Brevity::Minimal => omitted.extend(&verdict.ignored),
         }
         self.count(omitted, "");
@@ -114,14 +116,18 @@ impl Screen {
             self.lines.extend(shown.map(|root| line(root, "", MAX_TEXT_CHARS)));
             self.count(roots.iter().skip(MAX_ROOTS).collect(), "");
             self.lines.extend(roots.first().and_then(|root| remedy(root, "")));
-            consequences.iter().take(MAX_CONSEQUENCES).for_each(|it| self.shortened(it, NESTED));
+            consequences
+                .iter()
+                .take(MAX_CONSEQUENCES)
+                .for_each(|finding| self.shortened(finding, NESTED));
             return self.count(consequences.iter().skip(MAX_CONSEQUENCES).collect(), NESTED);
         }
         self.lines.extend(with_remedies(roots, ""));
         if self.brevity == Brevity::Verbose {
             self.lines.extend(with_remedies(consequences, NESTED));
         } else {
-            self.lines.extend(consequences.iter().map(|it| line(it, NESTED, MAX_TEXT_CHARS)));
+            self.lines
+                .extend(consequences.iter().map(|finding| line(finding, NESTED, MAX_TEXT_CHARS)));
         }
     }
 
@@ -133,7 +139,7 @@ impl Screen {
 
     fn count(&mut self, omitted: Vec<&Finding>, indent: &str) {
         if !omitted.is_empty() {
-            let ids = Vec::from_iter(BTreeSet::from_iter(omitted.iter().map(|it| it.id)));
+            let ids = Vec::from_iter(BTreeSet::from_iter(omitted.iter().map(|finding| finding.id)));
             let count = omitted.len();
             self.lines.push(format!("{indent}… and {count} more [{}]", join_limited(&ids, 6)));
         }
@@ -144,12 +150,13 @@ impl Screen {
             return self.lines.extend(with_remedies(&verdict.passed, ""));
         }
         // A check can pass for one subject and fail for another.
-        let mut checks = BTreeSet::from_iter(verdict.passed.iter().map(|it| it.check));
+        let mut checks = BTreeSet::from_iter(verdict.passed.iter().map(|finding| finding.check));
         for finding in verdict.causes.iter().flat_map(Cause::findings).chain(&verdict.ignored) {
             checks.remove(finding.check);
         }
-        let cluster = verdict.passed.iter().find(|it| it.check == "cluster");
-        let cluster = cluster.map(|it| format!("; {}", truncate(&it.text, MAX_TEXT_CHARS)));
+        let cluster = verdict.passed.iter().find(|finding| finding.check == "cluster");
+        let cluster =
+            cluster.map(|finding| format!("; {}", truncate(&finding.text, MAX_TEXT_CHARS)));
         self.lines.push(format!(
             "✓ {} passed (see `--verbose`){}",
             pluralize(checks.len(), "check"),

@@ -40,22 +40,24 @@ fn service_margins(snapshot: &ClusterSnapshot) -> Vec<(&str, i64)> {
     let instances = instance_rows(&snapshot.reports());
     let edges = live_edges(snapshot);
     let failing = edges.iter().filter(|edge| edge.failure().or(edge.ejecting_error()).is_some());
-    let failing = failing.filter_map(|it| Some((&*it.calls.service, it.calls.node.as_deref()?)));
+    let failing =
+        failing.filter_map(|edge| Some((&*edge.calls.service, edge.calls.node.as_deref()?)));
     let failing = BTreeSet::from_iter(failing);
     let mut services = BTreeMap::<&str, (BTreeSet<&str>, _)>::new();
     for row in &snapshot.services {
         if row.state != ServiceHealth::NoNode || row.is_unexpectedly_down {
             // A lost quorum that is not called any more harms nothing.
             let quorum = row.quorum.as_ref();
-            let quorum = quorum
-                .filter(|it| it.tolerance >= 0 || it.since_call.is_none() || it.fails_calls());
+            let quorum = quorum.filter(|quorum| {
+                quorum.tolerance >= 0 || quorum.since_call.is_none() || quorum.fails_calls()
+            });
             let (providers, _) = services.entry(&row.service).or_insert((BTreeSet::new(), quorum));
             providers.extend(row.nodes.iter().map(String::as_str));
         }
     }
     let margins = services.into_iter().map(|(service, (providers, quorum))| {
         let standbys =
-            instances.iter().filter(|it| it.service == service && it.state == "stands by");
+            instances.iter().filter(|row| row.service == service && row.state == "stands by");
         let working = providers.iter().filter(|node| !failing.contains(&(service, **node)));
         let margin = match quorum {
             // A report can predate a loss that the CLI has seen while it waited for the others.
@@ -72,7 +74,7 @@ fn service_margins(snapshot: &ClusterSnapshot) -> Vec<(&str, i64)> {
 impl fmt::Display for Tolerance {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let nodes = usize::try_from(self.nodes);
-        let nodes = nodes.map_or_else(|_| "exceeded".to_owned(), |it| pluralize(it, "node"));
+        let nodes = nodes.map_or_else(|_| "exceeded".to_owned(), |nodes| pluralize(nodes, "node"));
         write!(f, "failure tolerance: {nodes} ({})", join_limited(&self.weakest, 2))
     }
 }

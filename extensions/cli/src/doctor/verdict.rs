@@ -51,9 +51,9 @@ impl Cause {
     }
 
     pub(super) fn health(&self) -> Health {
-        if self.findings().any(|it| it.is_problem) {
+        if self.findings().any(|finding| finding.is_problem) {
             Health::Unhealthy
-        } else if self.findings().any(|it| it.subject.is_impairment()) {
+        } else if self.findings().any(|finding| finding.subject.is_impairment()) {
             Health::Degraded
         } else {
             Health::Healthy
@@ -72,10 +72,11 @@ impl Verdict {
         tolerance: Option<Tolerance>,
     ) -> Self {
         let (passed, findings): (_, Vec<_>) =
-            findings.into_iter().partition(|it| it.remedy.is_none());
-        let (ignored, findings): (_, Vec<_>) = findings.into_iter().partition(|it| it.is_ignored);
+            findings.into_iter().partition(|finding| finding.remedy.is_none());
+        let (ignored, findings): (_, Vec<_>) =
+            findings.into_iter().partition(|finding| finding.is_ignored);
         let mut causes = group_by_cause(&findings, dependencies);
-        causes.sort_by_key(|it| Reverse((it.health(), it.findings().count())));
+        causes.sort_by_key(|cause| Reverse((cause.health(), cause.findings().count())));
         Self { tolerance, causes, ignored, passed }
     }
 
@@ -84,13 +85,13 @@ impl Verdict {
     }
 
     pub(super) fn problem_count(&self) -> usize {
-        self.causes.iter().flat_map(Cause::findings).filter(|it| it.is_problem).count()
+        self.causes.iter().flat_map(Cause::findings).filter(|finding| finding.is_problem).count()
     }
 
     /// One line, such as `unhealthy: 3 problems, 1 cause; failure tolerance: 0 nodes (Ledger)`.
     pub(super) fn headline(&self) -> String {
         let health = self.health();
-        let causes = self.causes.iter().filter(|it| it.health() == health);
+        let causes = self.causes.iter().filter(|cause| cause.health() == health);
         let notices = causes.clone().flat_map(Cause::findings).count();
         let (problems, causes) = (self.problem_count(), pluralize(causes.count(), "cause"));
         let summary = match health {
@@ -160,7 +161,7 @@ fn reachable(root: usize, direct: &[Vec<usize>]) -> Vec<usize> {
     let mut seen = BTreeSet::from([root]);
     let mut next = 0;
     while let Some(&index) = order.get(next) {
-        order.extend(direct[index].iter().filter(|it| seen.insert(**it)));
+        order.extend(direct[index].iter().filter(|effect| seen.insert(**effect)));
         next += 1;
     }
     order

@@ -210,7 +210,7 @@ pub(crate) fn render_table(
     let headings_row = headings.iter().map(|heading| (*heading).to_owned()).collect();
     let rows: Vec<_> = [headings_row].into_iter().chain(rows).map(safe).collect();
     let widest = |index: usize| {
-        rows.iter().filter_map(|row| row.get(index)).map(|it| display_width(it)).max()
+        rows.iter().filter_map(|row| row.get(index)).map(|cell| display_width(cell)).max()
     };
     let mut columns: Vec<_> = (0..=last).map(|index| (index, widest(index).unwrap_or(0))).collect();
     let table_width = |columns: &[(usize, usize)], max: usize| {

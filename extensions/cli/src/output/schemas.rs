@@ -39,8 +39,9 @@ pub(crate) fn lines(service: &ServiceDescription) -> Vec<String> {
     if !lines.is_empty() {
         lines.insert(0, "\nTypes in JSON".to_owned());
     }
-    let schemas = service.methods.iter().filter_map(|it| Some((&it.name, it.schemas.as_ref()?)));
-    let gaps = schemas.flat_map(|(name, it)| it.gaps.iter().map(move |gap| (name, gap)));
+    let schemas =
+        service.methods.iter().filter_map(|method| Some((&method.name, method.schemas.as_ref()?)));
+    let gaps = schemas.flat_map(|(name, schemas)| schemas.gaps.iter().map(move |gap| (name, gap)));
     let gaps: BTreeSet<_> =
         gaps.map(|(name, gap)| format!("  {}: {}", Safe(name), Safe(gap))).collect();
     lines.extend((!gaps.is_empty()).then(|| "\nNot described".to_owned()));

@@ -76,7 +76,8 @@ impl<'r> Edge<'r> {
     pub(crate) fn ejecting_error(&self) -> Option<&'r Symptom> {
         let error = self.calls.last_error.as_ref().filter(|_| self.calls.is_ejected)?;
         let failure = self.calls.last_failure.as_ref();
-        (error.span >= BURST_WINDOW && failure.is_none_or(|it| it.age > error.age)).then_some(error)
+        (error.span >= BURST_WINDOW && failure.is_none_or(|failure| failure.age > error.age))
+            .then_some(error)
     }
 }
 
@@ -126,8 +127,8 @@ pub(crate) fn graph_rows(reports: &[NamedReport<'_>]) -> Vec<GraphRow> {
     }
     // A multicast call can fail although none of its requests does, or without sending any.
     for (node, report) in reports {
-        let multicasts = report.work.iter().filter(|it| it.kind == WorkKind::Multicast);
-        for work in multicasts.filter(|it| it.recent.failed() > 0) {
+        let multicasts = report.work.iter().filter(|work| work.kind == WorkKind::Multicast);
+        for work in multicasts.filter(|work| work.recent.failed() > 0) {
             let Some((service, method)) = work.name.rsplit_once('.') else { continue };
             let seconds = work.recent.window.as_secs_f64().max(1.0) * work.sources.len() as f64;
             for source in &work.sources {

@@ -25,18 +25,20 @@ impl<'r> FailingWork<'r> {
     /// The methods whose served or multicast calls are failing.
     pub(crate) fn methods(&self) -> impl Iterator<Item = &str> {
         let all = self.0.values().flatten();
-        all.filter(|it| it.is_served() || it.kind == WorkKind::Multicast).map(|it| &*it.name)
+        all.filter(|work| work.is_served() || work.kind == WorkKind::Multicast)
+            .map(|work| &*work.name)
     }
 
     /// The nodes on which this method is failing, by their own records.
     fn servers(&self, method: &str) -> impl Iterator<Item = &'r str> {
-        let is_affected = |it: &WorkReport| {
-            it.conditions().contains(&WorkCondition::Failing)
-                || it.recent.failed() > 0
-                || it.recent.succeeded == 0 && it.streak.finished() > 0
+        let is_affected = |report: &WorkReport| {
+            report.conditions().contains(&WorkCondition::Failing)
+                || report.recent.failed() > 0
+                || report.recent.succeeded == 0 && report.streak.finished() > 0
         };
-        let served = self.0.get(method).into_iter().flatten().filter(|it| it.is_served());
-        served.flat_map(|it| &it.nodes).filter(move |it| is_affected(&it.1)).map(|it| it.0)
+        let served = self.0.get(method).into_iter().flatten().filter(|work| work.is_served());
+        let nodes = served.flat_map(|work| &work.nodes);
+        nodes.filter(move |(_, report)| is_affected(report)).map(|(node, _)| *node)
     }
 
     /// The latest method error of these calls, unless their errors are routine.
@@ -58,7 +60,8 @@ pub(crate) fn failing_providers<'r>(
     let mut nodes = BTreeMap::from_iter(work.servers(method).map(|node| (node, "error")));
     for edge in edges(reports).into_iter().filter(|edge| edge.method() == method) {
         let Some(node) = edge.calls.node.as_deref() else { continue };
-        let is_relevant = caller.is_none_or(|it| it == edge.from) || nodes.contains_key(node);
+        let is_relevant =
+            caller.is_none_or(|caller| caller == edge.from) || nodes.contains_key(node);
         if let Some(symptom) = edge.failure().or(edge.ejecting_error()).filter(|_| is_relevant) {
             nodes.insert(node, cause_name(symptom.cause));
         }

@@ -35,7 +35,7 @@ pub(crate) fn quorums<'r>(
 
 pub(crate) fn quorum_rows<'r>(reports: &[NamedReport<'r>]) -> BTreeMap<&'r str, QuorumRow> {
     let mut all = Vec::from_iter(quorums(reports));
-    all.sort_by_key(|(_, it)| (it.tolerance(), it.since_call.unwrap_or(Duration::MAX)));
+    all.sort_by_key(|(_, quorum)| (quorum.tolerance(), quorum.since_call.unwrap_or(Duration::MAX)));
     let mut rows = BTreeMap::new();
     for (node, quorum) in all {
         rows.entry(&*quorum.service).or_insert_with(|| QuorumRow {

@@ -61,15 +61,15 @@ pub(crate) struct SpanRow {
 fn flatten(replies: &[(String, WorkSamples)]) -> Vec<(&str, &WorkSample)> {
     replies
         .iter()
-        .flat_map(|(node, reply)| reply.samples.iter().map(move |it| (&**node, it)))
+        .flat_map(|(node, reply)| reply.samples.iter().map(move |sample| (&**node, sample)))
         .collect()
 }
 
 /// The running units and the newest samples. No outcome crowds out the others.
 pub(crate) fn example_rows(replies: &[(String, WorkSamples)], now: SystemTime) -> Vec<SampleRow> {
     let mut samples = flatten(replies);
-    samples.sort_by_key(|(_, it)| {
-        (!it.is_running(), it.is_running().then_some(it.start), Reverse(it.start))
+    samples.sort_by_key(|(_, sample)| {
+        (!sample.is_running(), sample.is_running().then_some(sample.start), Reverse(sample.start))
     });
     let mut counts = BTreeMap::<_, usize>::new();
     samples.retain(|(_, sample)| {
@@ -86,8 +86,10 @@ pub(crate) fn waterfall(replies: &[(String, WorkSamples)], now: SystemTime) -> V
     samples.sort_by_key(|(_, sample)| sample.start);
     let links =
         BTreeMap::from_iter(replies.iter().flat_map(|(_, reply)| reply.links.iter().copied()));
-    let spans =
-        samples.iter().enumerate().filter_map(|(index, (_, it))| Some((it.span_id?, index)));
+    let spans = samples
+        .iter()
+        .enumerate()
+        .filter_map(|(index, (_, sample))| Some((sample.span_id?, index)));
     let spans = BTreeMap::from_iter(spans);
     let mut children = BTreeMap::<_, Vec<_>>::new();
     for (index, (_, sample)) in samples.iter().enumerate() {

@@ -147,7 +147,9 @@ pub(crate) fn served_rows(node: &Node) -> Vec<ServiceRow> {
             });
             let methods = instance.methods.into_iter();
             row.signatures.extend(
-                methods.map(|it| (it.name, it.key.to_string(), instance.node_name.clone())),
+                methods.map(|method| {
+                    (method.name, method.key.to_string(), instance.node_name.clone())
+                }),
             );
             row.nodes.push(instance.node_name);
         }
@@ -224,8 +226,9 @@ pub(crate) fn service_rows(
     rows.extend(by_service.into_iter().filter_map(|(name, stats)| unserved_row(name, &stats)));
     let quorums = quorum_rows(reports);
     let failing = FailingWork::new(reports);
-    let failing =
-        BTreeMap::from_iter(failing.methods().filter_map(|it| Some((it.rsplit_once('.')?.0, it))));
+    let failing = BTreeMap::from_iter(
+        failing.methods().filter_map(|method| Some((method.rsplit_once('.')?.0, method))),
+    );
     for row in &mut rows {
         row.quorum = quorums.get(&*row.service).cloned();
         let has_no_quorum = row.quorum.as_ref().is_some_and(QuorumRow::fails_calls);

@@ -15,7 +15,7 @@ use rustls::pki_types::pem::PemObject as _;
 /// the file, in order. Returns `None` if the file does not match them.
 pub(crate) fn read_issuers(dir: &Path, authorities: &[String]) -> Option<BTreeMap<String, String>> {
     let certificates = CertificateDer::pem_file_iter(dir.join("ca.crt")).ok()?;
-    let names: Option<Vec<_>> = certificates.map(|it| issuer_and_subject(&it.ok()?)).collect();
+    let names: Option<Vec<_>> = certificates.map(|der| issuer_and_subject(&der.ok()?)).collect();
     let names = names.filter(|names| names.len() == authorities.len())?;
     let all = || authorities.iter().zip(&names);
     let issuers = all().filter_map(|(authority, [issuer, subject])| {

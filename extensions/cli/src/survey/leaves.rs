@@ -65,7 +65,7 @@ impl LeafList {
 
     /// However long ago a hub was lost, it may be partitioned and still have leaves.
     pub(crate) fn with_lost_hubs(mut self, departures: &[Departure]) -> Self {
-        for hub in departures.iter().filter(|it| it.is_missed() && has_hub_tag(&it.tags)) {
+        for hub in departures.iter().filter(|gone| gone.is_missed() && has_hub_tag(&gone.tags)) {
             let reason = format!("was lost {} ago", age(hub.ago.as_secs()));
             if self.long_lost_hubs.remove(&hub.name) || !self.missing_hubs.contains_key(&hub.name) {
                 self.missing_hubs.insert(hub.name.clone(), reason);
@@ -116,7 +116,8 @@ pub(crate) async fn leaf_methods(node: &Node, service: &str) -> Option<Vec<Strin
     members.retain(|member| member.connected());
     let (responses, history) = tokio::join!(query(node, members), node.cluster().history());
     let reports = reports(&responses);
-    let current = reports.iter().flat_map(|(_, report)| &report.services).map(|it| &it.name);
+    let current =
+        reports.iter().flat_map(|(_, report)| &report.services).map(|service| &service.name);
     let former = history.departures.iter().flat_map(|departure| &departure.services);
     let is_bridged = |name: &str| name.split_once('@').is_some_and(|(name, _)| name == service);
     if history.witnesses == 0

@@ -30,7 +30,7 @@ impl ClusterSamples {
             stream::iter(remote_nodes(node)).map(fetch).buffer_unordered(MAX_CONCURRENT_QUERIES);
         let mut found = Self::default();
         while let Some((name, reply)) = replies.next().await {
-            found.is_denied |= reply.as_ref().is_err_and(|it| it.is_denied_by_policy());
+            found.is_denied |= reply.as_ref().is_err_and(|error| error.is_denied_by_policy());
             match reply {
                 Ok(reply) => found.replies.push((name, reply)),
                 Err(error) => drop(found.missing.insert(name, message_without_advice(&error))),

@@ -56,7 +56,9 @@ pub(crate) async fn call(
             output::note(text);
         }
         let mut missing = targets.missing.clone();
-        missing.extend((1..=targets.roster.unnamed).map(|it| format!("(declared replica {it})")));
+        missing.extend(
+            (1..=targets.roster.unnamed).map(|number| format!("(declared replica {number})")),
+        );
         report_missing(&missing, targets.max_names(), options).map_err(|text| {
             not_run(format!("{text}; the method did not run, because of `--require-all`"))
         })?;

@@ -70,7 +70,8 @@ pub(crate) async fn node_details(node: &Node, name: &str, output: Output) -> Com
     }
     for row in rows {
         let response = responses.iter().find(|response| response.id.to_string() == row.id);
-        let reports = response.map_or_else(Vec::new, |it| reports(std::slice::from_ref(it)));
+        let reports =
+            response.map_or_else(Vec::new, |response| reports(std::slice::from_ref(response)));
         let error = response.and_then(|response| response.report.as_ref().err());
         if output == Output::Json {
             let details = json!({
@@ -137,7 +138,7 @@ fn print_activity(reports: &[NamedReport<'_>]) -> CommandResult {
         let node = calls.node.as_deref().unwrap_or("-");
         let node = if calls.is_ejected { format!("{node} (ejected)") } else { node.to_owned() };
         let names = [edge.method(), node, calls.caller.clone().unwrap_or_else(|| "-".to_owned())];
-        let rates = [calls.calls, calls.errors, calls.failed].map(|it| rate(edge.rate(it)));
+        let rates = [calls.calls, calls.errors, calls.failed].map(|count| rate(edge.rate(count)));
         let p99 = latency(micros(calls.p99));
         names.map(|name| truncate(&name, 80)).into_iter().chain(rates).chain([p99]).collect()
     });

@@ -91,7 +91,9 @@ pub(crate) async fn services(node: &Node, scope: ListScope, output: Output) -> C
             (nodes, Some(problem)) => format!("{nodes} ({problem})"),
         };
         let mut cells = vec![row.service, row.version, row.methods.len().to_string(), nodes];
-        cells.extend(has_quorums.then(|| row.quorum.map(|it| it.summary()).unwrap_or_default()));
+        cells.extend(
+            has_quorums.then(|| row.quorum.map(|quorum| quorum.summary()).unwrap_or_default()),
+        );
         cells
     });
     let mut headings = vec!["SERVICE", "VERSION", "METHODS", "NODES"];
@@ -109,9 +111,10 @@ pub(crate) async fn history(
     let (responses, history) = tokio::join!(query_all(node), node.cluster().history());
     let reports = reports(&responses);
     let mut incidents = incident_rows(&reports, &history);
-    incidents.retain(|it| {
-        let is_about = |name| it.is_about(name) || it.nodes.iter().any(|node| node == name);
-        u128::from(it.last_ms) <= since.as_millis() && subject.is_none_or(is_about)
+    incidents.retain(|incident| {
+        let is_about =
+            |name| incident.is_about(name) || incident.nodes.iter().any(|node| node == name);
+        u128::from(incident.last_ms) <= since.as_millis() && subject.is_none_or(is_about)
     });
     incidents.reverse();
     note_missing_reports(&responses);

@@ -43,7 +43,9 @@ pub(crate) async fn keys(node: &Node, command: &KeysCommand, output: Output) -> 
     while let Some((name, report)) = responses.next().await {
         match report {
             Ok(Some(report)) => {
-                actors.extend(report.busiest.iter().map(|it| ActorRow::new(service, &name, it)));
+                actors.extend(
+                    report.busiest.iter().map(|actor| ActorRow::new(service, &name, actor)),
+                );
                 nodes.push((name, report.count, report.max_objects));
             }
             Ok(None) => {}

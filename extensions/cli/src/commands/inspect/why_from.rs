@@ -42,22 +42,23 @@ pub(crate) async fn why_from(
     // The recent calls to a node, and how many of them returned an error or got no reply.
     let counts = |candidate: &RouteCandidate| {
         let calls_to_node = recent.iter().filter(|calls| calls.node_id == Some(candidate.id));
-        calls_to_node.fold([0_u64; 3], |[calls, errors, failed], it| {
-            let calls = calls.saturating_add(it.calls).saturating_add(it.unanswered);
-            let failed = failed.saturating_add(it.failed).saturating_add(it.unanswered);
-            [calls, errors.saturating_add(it.errors), failed]
+        calls_to_node.fold([0_u64; 3], |[calls, errors, failed], edge| {
+            let calls = calls.saturating_add(edge.calls).saturating_add(edge.unanswered);
+            let failed = failed.saturating_add(edge.failed).saturating_add(edge.unanswered);
+            [calls, errors.saturating_add(edge.errors), failed]
         })
     };
-    let round_trip_us = |it: &RouteCandidate| u64::try_from(it.round_trip?.as_micros()).ok();
+    let round_trip_us =
+        |candidate: &RouteCandidate| u64::try_from(candidate.round_trip?.as_micros()).ok();
     if output == Output::Json {
-        let order = view.candidates.iter().map(|it| {
-            let [calls, errors, failed] = counts(it);
+        let order = view.candidates.iter().map(|candidate| {
+            let [calls, errors, failed] = counts(candidate);
             json!({
-                "node": it.name, "load": it.load, "in_flight": it.in_flight,
-                "round_trip_us": round_trip_us(it), "is_unreachable": it.is_unreachable,
-                "is_ejected": it.is_ejected, "is_shedding": it.is_shedding,
+                "node": candidate.name, "load": candidate.load, "in_flight": candidate.in_flight,
+                "round_trip_us": round_trip_us(candidate), "is_unreachable": candidate.is_unreachable,
+                "is_ejected": candidate.is_ejected, "is_shedding": candidate.is_shedding,
                 "calls": calls, "errors": errors, "failed": failed,
-                "failing": failing.get(&*it.name),
+                "failing": failing.get(&*candidate.name),
             })
         });
         let excluded =
@@ -70,12 +71,12 @@ pub(crate) async fn why_from(
     let eligible = view.candidates.len();
     output::text(&format!("{from} has {eligible} eligible nodes for {name}, tried in this order"))?;
     let unknown = || "-".to_owned();
-    let candidates = view.candidates.iter().map(|it| {
-        let load = it.load.map_or_else(unknown, |load| load.to_string());
-        let mut row = vec![it.name.clone(), load, it.in_flight.to_string()];
-        row.push(round_trip_us(it).map_or_else(unknown, latency));
-        row.extend(counts(it).map(|count| count.to_string()));
-        row.push(state(it, counts(it), failing.get(&*it.name).copied()));
+    let candidates = view.candidates.iter().map(|candidate| {
+        let load = candidate.load.map_or_else(unknown, |load| load.to_string());
+        let mut row = vec![candidate.name.clone(), load, candidate.in_flight.to_string()];
+        row.push(round_trip_us(candidate).map_or_else(unknown, latency));
+        row.extend(counts(candidate).map(|count| count.to_string()));
+        row.push(state(candidate, counts(candidate), failing.get(&*candidate.name).copied()));
         row
     });
     let excluded = view.excluded.iter().map(|(node, reason)| {

@@ -31,14 +31,16 @@ pub(crate) const OPTIONAL: [&str; 6] =
 
 pub(crate) async fn work(node: &Node, name: Option<&str>, output: Output) -> CommandResult {
     let responses = query_all(node).await;
-    let missing =
-        Vec::from_iter(responses.iter().filter(|it| it.report.is_err()).map(|it| &it.name));
+    let missing = Vec::from_iter(
+        responses.iter().filter(|response| response.report.is_err()).map(|response| &response.name),
+    );
     if !missing.is_empty() {
         output::note(&truncate(&format!("no response from {}", join_limited(&missing, 8)), 600));
     }
     let reports = reports(&responses);
-    let truncated =
-        Vec::from_iter(reports.iter().filter(|it| it.1.omitted_work > 0).map(|it| it.0));
+    let truncated = Vec::from_iter(
+        reports.iter().filter(|(_, report)| report.omitted_work > 0).map(|(node, _)| *node),
+    );
     if !truncated.is_empty() {
         output::note(&truncate(
             &format!("the least busy work of {} is omitted", join_limited(&truncated, 8)),
@@ -56,7 +58,7 @@ pub(crate) async fn work(node: &Node, name: Option<&str>, output: Output) -> Com
         ),
         Output::Table if rows.is_empty() => output::line("no work in the last ten minutes"),
         Output::Table => {
-            output::table(&HEADINGS, &OPTIONAL, rows.iter().map(|it| cells(&it.name, it)))
+            output::table(&HEADINGS, &OPTIONAL, rows.iter().map(|row| cells(&row.name, row)))
         }
     }
 }
@@ -69,8 +71,9 @@ async fn details(
     output: Output,
 ) -> CommandResult {
     let all = cluster_work(reports);
-    let rows =
-        Vec::from_iter(all.iter().filter(|it| it.name == name).flat_map(ClusterWork::node_rows));
+    let rows = Vec::from_iter(
+        all.iter().filter(|work| work.name == name).flat_map(ClusterWork::node_rows),
+    );
     let found = ClusterSamples::fetch(node, Some(name), None).await;
     let examples = example_rows(&found.replies, SystemTime::now());
     if let Some(missing) = found.describe_missing() {
@@ -78,7 +81,7 @@ async fn details(
     }
     if rows.is_empty() && examples.is_empty() {
         let mut similar = Vec::from_iter(work_rows(reports).into_iter().map(|row| row.name));
-        similar.retain(|it| it.to_lowercase().contains(&name.to_lowercase()));
+        similar.retain(|known| known.to_lowercase().contains(&name.to_lowercase()));
         similar.sort_unstable();
         similar.dedup();
         let advice = if similar.is_empty() {
@@ -132,7 +135,7 @@ pub(crate) fn cells(first: &str, row: &WorkRow) -> Vec<String> {
         row.state.to_owned(),
         // Rounded down, so that 100 % means no failure.
         row.success_rate
-            .map_or_else(|| "-".to_owned(), |it| format!("{} %", (it * 1000.0).floor() / 10.0)),
+            .map_or_else(|| "-".to_owned(), |rate| format!("{} %", (rate * 1000.0).floor() / 10.0)),
         format!("{:.1}", row.per_second),
         format!("{:.1}", row.baseline_per_second),
         latency(row.p50_us),

@@ -77,7 +77,8 @@ async fn withdraw(
     node.cluster().drain(peer.id(), max_wait).await.map_err(admin_error)?;
     let Some(loss) = quorums::recheck(node, guarded, peer).await else { return Ok(()) };
     let name = peer.name();
-    let failures = node.cluster().resume(peer.id()).await.unwrap_or_else(|it| vec![it.to_string()]);
+    let failures =
+        node.cluster().resume(peer.id()).await.unwrap_or_else(|error| vec![error.to_string()]);
     Err(if failures.is_empty() {
         not_run(format!("{loss}, so {name} was resumed; drain one replica at a time"))
     } else {
@@ -132,7 +133,7 @@ async fn drain_one(
 async fn wait_until_visible(node: &Node, peer: &NodeInfo, expected: MemberState) {
     let expect_drained = expected == MemberState::Drained;
     let is_visible =
-        |peer: NodeInfo| peer.runtime().is_some_and(|it| it.is_drained == expect_drained);
+        |peer: NodeInfo| peer.runtime().is_some_and(|runtime| runtime.is_drained == expect_drained);
     let visible = async {
         while !node.nodes().get(peer.id()).is_none_or(is_visible) {
             sleep(Duration::from_millis(50)).await;
@@ -206,7 +207,7 @@ async fn forget_one(node: &Node, name: &str, output: Output) -> CommandResult {
     let departures = node.cluster().history().await.departures;
     if !node.cluster().forget(name).await {
         let is_lost =
-            departures.iter().any(|it| it.name == name && !it.has_left && !it.is_forgotten);
+            departures.iter().any(|gone| gone.name == name && !gone.has_left && !gone.is_forgotten);
         let reason = if is_lost {
             "no node has accepted the request; under a policy, it needs admin rights"
         } else {
@@ -285,7 +286,7 @@ fn select(node: &Node, nodes: &cli::NodeSelection) -> Result<Vec<NodeInfo>, Comm
 fn find(node: &Node, name: &str) -> Result<NodeInfo, CommandError> {
     let all = remote_nodes(node);
     let mut found: Vec<_> =
-        all.iter().filter(|it| it.name() == name || it.id().to_string() == name).collect();
+        all.iter().filter(|peer| peer.name() == name || peer.id().to_string() == name).collect();
     if found.is_empty() {
         found = all.iter().filter(|peer| peer.short_name() == name).collect();
     }

@@ -61,7 +61,7 @@ pub(crate) async fn voters(
 fn print(voters: &[VoterRow]) -> CommandResult {
     let rows = voters.iter().map(|voter| {
         let cells = [
-            voter.behind.map(|it| it.to_string()),
+            voter.behind.map(|entries| entries.to_string()),
             voter.file_bytes.map(size),
             voter.free_bytes.map(size),
         ];
@@ -150,7 +150,7 @@ async fn recover(node: &Node) -> Result<(), VoterError> {
             response => return response.map(drop),
         }
         let current = voter_rows(node).await;
-        if current.iter().any(|it| it.state.votes())
+        if current.iter().any(|voter| voter.state.votes())
             && VoterRow::no_majority_reason(&current).is_none()
         {
             return Ok(());

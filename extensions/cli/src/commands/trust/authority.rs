@@ -66,11 +66,11 @@ impl Authority {
                 dir.display()
             )));
         }
-        let settings =
-            serde_json::from_str(&read_text(&path)?).map_err(|it| invalid_file_error(&path, it))?;
+        let settings = serde_json::from_str(&read_text(&path)?)
+            .map_err(|error| invalid_file_error(&path, error))?;
         let path = dir.join("ca.key");
-        let key =
-            KeyPair::from_pem(&read_text(&path)?).map_err(|it| invalid_file_error(&path, it))?;
+        let key = KeyPair::from_pem(&read_text(&path)?)
+            .map_err(|error| invalid_file_error(&path, error))?;
         Ok(Self { settings, certificate: read_text(&dir.join("ca.crt"))?, key })
     }
 
@@ -167,7 +167,7 @@ pub(super) fn default_dir(realm: Option<&str>) -> Result<PathBuf, CommandError> 
         return Ok(config.join(format!("{realm}.ca")));
     }
     let entries = fs::read_dir(&config).into_iter().flatten().flatten().map(|entry| entry.path());
-    let mut dirs = entries.filter(|dir| dir.extension().is_some_and(|it| it == "ca"));
+    let mut dirs = entries.filter(|dir| dir.extension().is_some_and(|extension| extension == "ca"));
     match (dirs.next(), dirs.next()) {
         (Some(only), None) => Ok(only),
         (Some(_), Some(_)) => Err(usage("there are several CAs; select one with `--realm`")),

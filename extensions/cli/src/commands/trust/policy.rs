@@ -21,7 +21,7 @@ pub(crate) fn run(
         records
             .extend(members.view().nodes().iter().filter_map(|member| members.record(&member.id)));
     }
-    let services = Vec::from_iter(records.iter().flat_map(|it| &it.services));
+    let services = Vec::from_iter(records.iter().flat_map(|record| &record.services));
     let (PolicyStatus { mode, fingerprint, .. }, flaws) =
         PolicyStatus::read_with_flaws(file, &services)
             .map_err(|error| CommandError::Failed(error.to_string()))?;

@@ -111,9 +111,9 @@ impl<'a> Request<'a> {
         // It is deprecated because it lacks post-quantum key exchange, which is not used here.
         #[allow(deprecated)]
         let supported = rustls::crypto::ring::default_provider().signature_verification_algorithms;
-        let algorithm = supported.all.iter().find(|it| {
-            *it.public_key_alg_id() == *self.key_type
-                && *it.signature_alg_id() == *self.signature_type
+        let algorithm = supported.all.iter().find(|algorithm| {
+            *algorithm.public_key_alg_id() == *self.key_type
+                && *algorithm.signature_alg_id() == *self.signature_type
         });
         algorithm
             .ok_or("unsupported signature; sign the request with SHA-256 and the default padding")?

@@ -134,7 +134,8 @@ async fn distribute(
 /// which no certificate has.
 fn check_key(key: &str, command: &RevokeCommand) -> CommandResult {
     let digits = key.trim_start_matches("sha256:");
-    if digits.len() != 64 || !digits.bytes().all(|it| matches!(it, b'0'..=b'9' | b'a'..=b'f')) {
+    if digits.len() != 64 || !digits.bytes().all(|digit| matches!(digit, b'0'..=b'9' | b'a'..=b'f'))
+    {
         return Err(usage("invalid key: expected `sha256:` and 64 lowercase hexadecimal digits"));
     }
     if command.before.is_some() {
@@ -175,7 +176,8 @@ async fn wait_for_members(node: &Node, members: Vec<NodeInfo>) -> Vec<ReportResp
             return responses;
         }
 
-        let pending = Vec::from_iter(responses.extract_if(.., is_pending).map(|it| it.id));
+        let pending =
+            Vec::from_iter(responses.extract_if(.., is_pending).map(|response| response.id));
         sleep(POLL_INTERVAL).await;
         let to_retry = members.iter().filter(|member| pending.contains(&member.id()));
         responses.extend(query(node, to_retry.cloned().collect()).await);
@@ -211,7 +213,8 @@ async fn print_all(node: &Node, command: &RevokeCommand, output: Output) -> Comm
     }
 
     let revocations = node.trust().revocations().into_iter();
-    let rows = revocations.map(|it| vec![it.name, Utc(it.issued_until).to_string(), it.signer]);
+    let rows = revocations
+        .map(|entry| vec![entry.name, Utc(entry.issued_until).to_string(), entry.signer]);
     match output {
         Output::Json => {
             let value = |row: Vec<String>| json!({ "name": row[0], "issued_until": row[1], "signer": row[2] });

@@ -41,7 +41,9 @@ fn imports(service: &ServiceRecord) -> Vec<(&str, String)> {
     let entry = service.name.strip_prefix(IMPORTS_PREFIX);
     if let Some((event, _)) = entry.and_then(|entry| entry.split_once('@')) {
         let clusters = service.methods.iter().map(|method| method.name.as_str());
-        return clusters.map(|it| (it, format!("event {}", in_cluster(event, it)))).collect();
+        return clusters
+            .map(|cluster| (cluster, format!("event {}", in_cluster(event, cluster))))
+            .collect();
     }
     let cluster =
         service.metadata.get(CLUSTERS_METADATA).filter(|_| !is_internal_service(&service.name));

@@ -21,7 +21,8 @@ pub(crate) fn check_hubs(snapshot: &ClusterSnapshot) -> Vec<Finding> {
         )
     });
     let reports = snapshot.reports().into_iter();
-    let hubs = Vec::from_iter(reports.filter_map(|(name, it)| Some((name, it.hub.as_ref()?))));
+    let hubs =
+        Vec::from_iter(reports.filter_map(|(name, report)| Some((name, report.hub.as_ref()?))));
     let duplicates = [check_names(&snapshot.leaves.rows), check_keys(&snapshot.leaves.clones)];
     missing.chain(check_capacity(&hubs)).chain(duplicates.into_iter().flatten()).collect()
 }
@@ -71,7 +72,7 @@ fn check_capacity(hubs: &[(&str, &HubReport)]) -> Vec<Finding> {
 /// A silent namesake may be the same device before its restart.
 fn check_names(leaves: &[LeafRow]) -> Option<Finding> {
     let is_shared =
-        |group: &&[LeafRow]| group.iter().filter(|it| it.round_trip_us.is_some()).count() > 1;
+        |group: &&[LeafRow]| group.iter().filter(|leaf| leaf.round_trip_us.is_some()).count() > 1;
     let groups = leaves.chunk_by(|a, b| a.name == b.name).filter(is_shared);
     let names = Vec::from_iter(groups.map(|group| &group[0].name));
     (!names.is_empty()).then(|| {

@@ -83,7 +83,8 @@ pub(crate) fn check_voters<T>(
     let no_majority_reason = VoterRow::no_majority_reason(voters);
     let needs_separate_finding = |voter: &&VoterRow| {
         use VoterState::{LostDirectory, Missing, NoVote};
-        let has_returned = || voters.iter().any(|it| it.name == voter.name && it.state == NoVote);
+        let has_returned =
+            || voters.iter().any(|row| row.name == voter.name && row.state == NoVote);
         match voter.state {
             // The node is back with a voter that is not a member, whose row gets the finding.
             Missing if has_returned() => false,
@@ -92,10 +93,13 @@ pub(crate) fn check_voters<T>(
         }
     };
 
-    let absent =
-        voters.iter().filter(|it| matches!(it.state, VoterState::Missing | VoterState::Silent));
-    let displaced: Vec<&str> =
-        absent.map(|it| it.name.as_str()).filter(|name| is_displaced(incidents, name)).collect();
+    let absent = voters
+        .iter()
+        .filter(|voter| matches!(voter.state, VoterState::Missing | VoterState::Silent));
+    let displaced: Vec<&str> = absent
+        .map(|voter| voter.name.as_str())
+        .filter(|name| is_displaced(incidents, name))
+        .collect();
     let separate = voters.iter().filter(needs_separate_finding);
     let mut findings =
         Vec::from_iter(separate.filter_map(|voter| check_voter(voter, voters, &displaced)));
@@ -163,10 +167,12 @@ fn check_voter(voter: &VoterRow, voters: &[VoterRow], displaced: &[&str]) -> Opt
         VoterState::Duplicate => "never copy or restore a voter's data directory".to_owned(),
         // A voter of the same name is voting. The next arm's advice would send the operator to the
         // directory of that healthy voter.
-        VoterState::NoVote if voters.iter().any(|it| it.name == *name && it.state.votes()) => {
+        VoterState::NoVote if voters.iter().any(|row| row.name == *name && row.state.votes()) => {
             format!("two nodes are named {name}; stop the one whose voter is not a member")
         }
-        VoterState::NoVote if voters.iter().any(|it| it.name == *name && it.state.has_vote()) => {
+        VoterState::NoVote
+            if voters.iter().any(|row| row.name == *name && row.state.has_vote()) =>
+        {
             format!(
                 "its data directory is not the member's: restart the node with the right \
                  directory or, if that is lost, with an empty one and run \

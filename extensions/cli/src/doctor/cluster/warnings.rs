@@ -193,8 +193,9 @@ fn rejected_members(rejection: &IncidentRow, snapshot: &ClusterSnapshot) -> Vec<
 
 /// Whether a handler has recently blocked its thread for longer than a busy CPU can explain.
 fn is_long_block(incident: &IncidentRow) -> bool {
-    let millis = incident.detail.strip_suffix(" ms").and_then(|it| it.parse::<u64>().ok());
-    incident.last_ms / 1000 <= RECENT_SECONDS && millis.is_some_and(|it| it >= MIN_BLOCKED_MS)
+    let millis = incident.detail.strip_suffix(" ms").and_then(|number| number.parse::<u64>().ok());
+    incident.last_ms / 1000 <= RECENT_SECONDS
+        && millis.is_some_and(|millis| millis >= MIN_BLOCKED_MS)
 }
 
 /// Rewrites a finding whose cause is that the process is out of file descriptors. The text after

@@ -38,12 +38,15 @@ impl FailingMethod<'_> {
     /// The other nodes, on which the method works.
     fn healthy_nodes<'r>(&self, all_edges: &[Edge<'r>]) -> Vec<&'r str> {
         let is_healthy = |edge: &&Edge<'_>| {
-            let is_other_node = self.edges.iter().all(|it| it.calls.node_id != edge.calls.node_id);
+            let is_other_node =
+                self.edges.iter().all(|own| own.calls.node_id != edge.calls.node_id);
             let fails_rarely =
                 edge.calls.calls > edge.calls.failed.saturating_mul(HEALTHY_CALLS_PER_FAILURE);
             edge.method() == self.name && is_other_node && fails_rarely
         };
-        unique_names(all_edges.iter().filter(is_healthy).filter_map(|it| it.calls.node.as_deref()))
+        unique_names(
+            all_edges.iter().filter(is_healthy).filter_map(|edge| edge.calls.node.as_deref()),
+        )
     }
 
     /// A denied call is the fault of its client, such as a user without permission, unless a
@@ -51,7 +54,7 @@ impl FailingMethod<'_> {
     fn is_problem(&self) -> bool {
         let is_locked_out = |edge: &Edge<'_>| {
             edge.calls.caller.is_some()
-                && edge.failure().is_some_and(|it| it.consecutive >= MIN_DENIALS)
+                && edge.failure().is_some_and(|last| last.consecutive >= MIN_DENIALS)
         };
         self.edges
             .iter()
@@ -64,7 +67,7 @@ impl FailingMethod<'_> {
 pub(crate) fn check_calls(snapshot: &ClusterSnapshot) -> Vec<Finding> {
     let all_edges = live_edges(snapshot);
     let failing = failing_methods(&all_edges);
-    let reported = failing.iter().filter(|it| !is_reported_elsewhere(it, snapshot));
+    let reported = failing.iter().filter(|method| !is_reported_elsewhere(method, snapshot));
     // Only the deepest failure of a chain is a finding, unless the chain is a cycle.
     let is_root = |method: &&FailingMethod<'_>| {
         let blocks_method =
@@ -79,8 +82,9 @@ pub(crate) fn check_calls(snapshot: &ClusterSnapshot) -> Vec<Finding> {
         Finding { remedy, ..finding }
     }));
     // Only these are problems here, so the others may still have stopped succeeding.
-    let mut explained =
-        BTreeSet::from_iter(failing.iter().filter(|it| it.is_problem()).map(|it| it.name.clone()));
+    let mut explained = BTreeSet::from_iter(
+        failing.iter().filter(|method| method.is_problem()).map(|method| method.name.clone()),
+    );
     findings.extend(error_outliers(snapshot, &all_edges, &work, &mut explained));
     // Other checks may report these failures, so the absence of a finding proves nothing.
     let calls_succeed = failing.is_empty()
@@ -89,9 +93,10 @@ pub(crate) fn check_calls(snapshot: &ClusterSnapshot) -> Vec<Finding> {
         && FailingWork::new(&snapshot.reports()).methods().next().is_none();
     findings.extend(check_work(snapshot, &explained, failing.is_empty()));
     if calls_succeed {
-        let served = work.iter().filter(|it| it.is_served());
-        let calls =
-            served.map(|it| it.total(|it| it.recent.finished())).fold(0, u64::saturating_add);
+        let served = work.iter().filter(|work| work.is_served());
+        let calls = served
+            .map(|work| work.total(|report| report.recent.finished()))
+            .fold(0, u64::saturating_add);
         let text = format!(
             "no method keeps failing, and no node returns more errors than its peers, in {}",
             pluralize(usize::try_from(calls).unwrap_or(usize::MAX), "recent call")
@@ -133,7 +138,9 @@ fn is_reported_elsewhere(method: &FailingMethod<'_>, snapshot: &ClusterSnapshot)
         }
         FailureCause::Overloaded => {
             let mut incidents = snapshot.incidents.iter();
-            incidents.any(|it| it.kind == IncidentKind::Overloaded && it.subject == method.name)
+            incidents.any(|incident| {
+                incident.kind == IncidentKind::Overloaded && incident.subject == method.name
+            })
         }
         _ => false,
     }
@@ -150,7 +157,10 @@ fn blocked_callers(method: &FailingMethod<'_>, failing: &[FailingMethod<'_>]) ->
             is_slow && caller.cause == FailureCause::Timeout && callee.edges.iter().any(is_caller)
         };
         pending.extend(
-            failing.iter().filter(waits_for_callee).filter(|it| found.insert(it.name.clone())),
+            failing
+                .iter()
+                .filter(waits_for_callee)
+                .filter(|caller| found.insert(caller.name.clone())),
         );
     }
     found
@@ -164,9 +174,10 @@ fn describe(
     snapshot: &ClusterSnapshot,
 ) -> Finding {
     let FailingMethod { name, cause, edges, last, .. } = method;
-    let served = work.iter().find(|it| it.name == *name && it.is_served());
-    let multicast = work.iter().find(|it| it.name == *name && it.kind == WorkKind::Multicast);
-    let fails_multicasts = multicast.is_some_and(|it| it.total(|it| it.recent.failed()) > 0);
+    let served = work.iter().find(|work| work.name == *name && work.is_served());
+    let multicast = work.iter().find(|work| work.name == *name && work.kind == WorkKind::Multicast);
+    let fails_multicasts =
+        multicast.is_some_and(|work| work.total(|report| report.recent.failed()) > 0);
     let timeouts = if *cause == FailureCause::Timeout { &edges[..] } else { &[] };
     let nodes = unique_names(edges.iter().filter_map(|edge| edge.calls.node.as_deref()));
     let callers = unique_names(edges.iter().map(|edge| edge.from));
@@ -212,7 +223,7 @@ fn describe(
     let is_keyed = served.is_some_and(|work| work.kind == WorkKind::Actor);
     let lacks_slots = *cause == FailureCause::Overloaded && !is_keyed;
     let holders = lacks_slots.then(|| slot_holders(snapshot, name, &nodes)).flatten();
-    text.extend(holders.as_ref().map(|it| &*it.text));
+    text.extend(holders.as_ref().map(|holders| &*holders.text));
     text += &last_error(name, last);
     // A failing actor would only move to another node, and a drained node still counts in a quorum.
     let drain_candidate =
@@ -325,7 +336,7 @@ pub(crate) fn served_methods(
 ) -> BTreeMap<String, Vec<(&str, &MethodReport)>> {
     let mut methods = BTreeMap::<_, Vec<_>>::new();
     for (node, report) in snapshot.reports() {
-        for method in report.methods.iter().filter(|it| !is_internal_service(&it.service)) {
+        for method in report.methods.iter().filter(|method| !is_internal_service(&method.service)) {
             let name = format!("{}.{}", method.service, method.method);
             methods.entry(name).or_default().push((node, method));
         }

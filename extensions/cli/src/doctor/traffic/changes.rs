@@ -67,8 +67,11 @@ fn routine_errors(mut work: ClusterWork<'_>) -> Option<Finding> {
         "`{}` returns \"not found\" or client errors far more often on {}: {} % instead of {} %{}",
         work.name,
         join_limited(work.nodes.iter().map(|(node, _)| *node), 4),
-        percent(work.total(|it| errors(&it.recent)), work.total(|it| it.recent.finished())),
-        percent(work.total(|it| errors(&it.baseline)), work.total(|it| it.baseline.finished())),
+        percent(work.total(|node| errors(&node.recent)), work.total(|node| node.recent.finished())),
+        percent(
+            work.total(|node| errors(&node.baseline)),
+            work.total(|node| node.baseline.finished())
+        ),
         example.map(describe_example).unwrap_or_default(),
     );
     let remedy = format!(

@@ -52,12 +52,12 @@ fn cycles(snapshot: &ClusterSnapshot) -> BTreeMap<&str, Vec<Edge<'_>>> {
             continue;
         };
         let instances = reports.iter().flat_map(|(_, report)| &report.services);
-        let mut instances = instances.filter(|it| it.name == service);
+        let mut instances = instances.filter(|instance| instance.name == service);
         let is_blocked = match failure.cause {
             FailureCause::Overloaded => true,
-            FailureCause::Timeout | FailureCause::Cancelled => {
-                instances.any(|it| it.queued > 0 || it.objects.is_some() && it.running > 1)
-            }
+            FailureCause::Timeout | FailureCause::Cancelled => instances.any(|instance| {
+                instance.queued > 0 || instance.objects.is_some() && instance.running > 1
+            }),
             _ => false,
         };
         if is_blocked

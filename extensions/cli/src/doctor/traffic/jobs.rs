@@ -77,8 +77,11 @@ async fn check_tables(node: &Node, queues: &[KnownQueue]) -> Vec<Finding> {
         if !has_runner {
             findings.extend(check_table_without_runner(location, &reports, queues));
         }
-        let statuses = BTreeSet::from_iter(reports.iter().filter_map(|it| it.1.migration.as_ref()));
-        if let Some(reason) = statuses.iter().find_map(|it| it.strip_prefix(INCOMPLETE_PREFIX)) {
+        let statuses =
+            BTreeSet::from_iter(reports.iter().filter_map(|(_, report)| report.migration.as_ref()));
+        if let Some(reason) =
+            statuses.iter().find_map(|status| status.strip_prefix(INCOMPLETE_PREFIX))
+        {
             let text = format!("the jobs table in `{location}` may be incomplete: {reason}");
             let remedy = "let the restore finish; if none is running, repeat it or create what is \
                           missing, as in `nebula jobs migration`";
@@ -98,7 +101,8 @@ async fn check_tables(node: &Node, queues: &[KnownQueue]) -> Vec<Finding> {
 
 /// A node whose reply is missing may still pass the other checks.
 fn check_replies<T>(replies: &Replies<T, Infallible>, subject: &str) -> Option<Finding> {
-    let errors = replies.iter().filter_map(|it| Some((&it.node.name, it.result.as_ref().err()?)));
+    let errors =
+        replies.iter().filter_map(|reply| Some((&reply.node.name, reply.result.as_ref().err()?)));
     let (nodes, errors): (Vec<_>, Vec<_>) = errors.unzip();
     let error = message_without_advice(errors.first()?);
     let text = format!("cannot check {subject} on {}: {error}", join_limited(&nodes, 4));
@@ -113,8 +117,9 @@ fn check_table_without_runner(
     queues: &[KnownQueue],
 ) -> Option<Finding> {
     if !reports.iter().any(|(_, report)| report.has_jobs == Ok(true)) {
-        let (node, error) =
-            reports.iter().find_map(|it| Some((it.0, it.1.has_jobs.as_ref().err()?)))?;
+        let (node, error) = reports
+            .iter()
+            .find_map(|(node, report)| Some((node, report.has_jobs.as_ref().err()?)))?;
         let text = format!(
             "{node} cannot read the jobs table in `{location}`, which has no runner: {error}"
         );
@@ -173,10 +178,12 @@ async fn check_queue(node: &Node, queue: &KnownQueue) -> Result<Vec<Finding>, St
 
     let due_counts = counts.iter().filter(|count| count.state == JobState::Due && !count.is_paused);
     let oldest = due_counts.max_by_key(|count| count.late_ms);
-    let oldest_due_message = oldest
-        .map(|it| format!("a job of `{}` has been due for {}", it.method, age(it.late_ms / 1000)));
-    if let Some((oldest, oldest_due_message)) =
-        oldest.filter(|it| it.late_ms / 1000 >= OVERDUE_SECONDS).zip(oldest_due_message.as_ref())
+    let oldest_due_message = oldest.map(|count| {
+        format!("a job of `{}` has been due for {}", count.method, age(count.late_ms / 1000))
+    });
+    if let Some((oldest, oldest_due_message)) = oldest
+        .filter(|count| count.late_ms / 1000 >= OVERDUE_SECONDS)
+        .zip(oldest_due_message.as_ref())
     {
         let remedy = format!(
             "check with `nebula why {}` that a node serves the method; if one does, add runners or \

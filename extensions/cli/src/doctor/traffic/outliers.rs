@@ -62,7 +62,7 @@ pub(super) fn error_outliers(
                  connection"
             );
             // A drained node still counts in a quorum.
-            if !work.iter().any(|it| it.name == name && it.kind == WorkKind::Multicast) {
+            if !work.iter().any(|work| work.name == name && work.kind == WorkKind::Multicast) {
                 remedy += &format!(". Meanwhile, run `nebula drain {node}`");
             }
             explained.insert(name.clone());

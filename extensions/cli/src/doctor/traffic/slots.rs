@@ -28,20 +28,21 @@ pub(crate) fn slot_holders(
 ) -> Option<SlotHolders> {
     let (service, _) = method.rsplit_once('.')?;
     let overloaded = snapshot.reports().into_iter().filter_map(|(node, report)| {
-        let instance = report.services.iter().find(|it| it.name == service)?;
-        nodes.iter().any(|it| it.as_ref() == node).then_some((node, report, instance))
+        let instance = report.services.iter().find(|instance| instance.name == service)?;
+        nodes.iter().any(|name| name.as_ref() == node).then_some((node, report, instance))
     });
     let (node, report, instance) = overloaded.max_by_key(|(.., instance)| instance.running)?;
     let methods = report.methods.iter();
-    let mut running = Vec::from_iter(methods.filter(|it| it.service == service && it.running > 0));
-    running.sort_by_key(|it| Reverse(it.running));
+    let mut running =
+        Vec::from_iter(methods.filter(|served| served.service == service && served.running > 0));
+    running.sort_by_key(|served| Reverse(served.running));
     let top = running.first()?;
     let holder = format!("{service}.{}", top.method);
 
     // Otherwise the limit is the method's own or an adaptive one, which the report does not give.
     let slots = instance.max_concurrent;
     let is_full = instance.running >= slots - slots / 10;
-    let list = join_limited(running.iter().map(|it| describe(it)), 2);
+    let list = join_limited(running.iter().map(|served| describe(served)), 2);
     let mut text = if is_full {
         format!("; the {slots} slots on {node} are held by {list}")
     } else {
@@ -54,8 +55,9 @@ pub(crate) fn slot_holders(
 
     let is_neighbour = is_full && holder != method && top.running > instance.running / 2;
     let mut work = report.work.iter();
-    let hangs =
-        work.any(|it| it.name == holder && it.since_success.is_none_or(|it| it >= MIN_HANG_TIME));
+    let hangs = work.any(|work| {
+        work.name == holder && work.since_success.is_none_or(|since| since >= MIN_HANG_TIME)
+    });
     let remedy = if is_neighbour {
         Some(format!(
             "give `{holder}` a `max_concurrent` of its own, so that it cannot take the slots of \

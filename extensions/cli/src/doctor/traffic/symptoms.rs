@@ -20,7 +20,7 @@ const MIN_HANDLER_TIMEOUT: Duration = Duration::from_millis(100);
 
 pub(crate) fn check_crash_loops(snapshot: &ClusterSnapshot) -> Vec<Finding> {
     let all_edges = edges(&snapshot.reports());
-    let findings = snapshot.incidents.iter().filter(|it| it.is_crash_loop).map(|incident| {
+    let findings = snapshot.incidents.iter().filter(|incident| incident.is_crash_loop).map(|incident| {
         let name = &incident.subject;
         let served = snapshot.nodes.iter().filter(|node| node.name == *name);
         let served: BTreeSet<_> = served.flat_map(|node| &node.services).collect();
@@ -79,7 +79,7 @@ pub(crate) fn check_links(snapshot: &ClusterSnapshot) -> Vec<Finding> {
                 |cause| matches!(cause, FailureCause::Unreachable | FailureCause::Timeout);
             is_on_link
                 && edge.calls.failed > 0
-                && edge.failure().is_some_and(|it| is_network(it.cause))
+                && edge.failure().is_some_and(|last| is_network(last.cause))
         };
         let id = target.id.to_string();
         let row = snapshot.nodes.iter().find(|node| node.id == id && !node.is_relayed());
@@ -92,13 +92,17 @@ pub(crate) fn check_links(snapshot: &ClusterSnapshot) -> Vec<Finding> {
             advertise_hint.unwrap_or_default()
         );
         let calls = |from: &str, to: &str| {
-            let to = snapshot.responses.iter().find(|it| it.name == to).map(|it| it.id);
+            let to = snapshot
+                .responses
+                .iter()
+                .find(|response| response.name == to)
+                .map(|response| response.id);
             all_edges.iter().any(|edge| edge.from == from && edge.calls.node_id == to)
         };
         let is_reverse =
-            partitioned.iter().all(|it| calls(&target.name, it) && !calls(it, &target.name));
+            partitioned.iter().all(|node| calls(&target.name, node) && !calls(node, &target.name));
         let subject = if is_reverse {
-            Subject::ReverseLink(partitioned.iter().map(|it| (*it).to_owned()).collect())
+            Subject::ReverseLink(partitioned.iter().map(|node| (*node).to_owned()).collect())
         } else {
             Subject::Absent(vec![target.name.clone()])
         };
@@ -118,7 +122,8 @@ pub(crate) fn check_signatures(snapshot: &ClusterSnapshot) -> Vec<Finding> {
     }
     let mixed = methods.into_iter().filter(|(_, signatures)| signatures.len() > 1);
     let findings = mixed.map(|((service, method), signatures)| {
-        let groups = Vec::from_iter(signatures.values().take(4).map(|it| join_limited(it, 4)));
+        let groups =
+            Vec::from_iter(signatures.values().take(4).map(|nodes| join_limited(nodes, 4)));
         let text = format!(
             "`{service}.{method}` is served with {} signatures: one on {}",
             signatures.len(),

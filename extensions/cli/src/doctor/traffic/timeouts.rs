@@ -15,13 +15,16 @@ pub(crate) fn network_remedy(snapshot: &ClusterSnapshot, edges: &[Edge<'_>]) -> 
     let is_prompt = |edge: &Edge<'_>| {
         let timeouts = edge.calls.failed.saturating_add(edge.calls.unanswered);
         let replies = edge.calls.calls.saturating_sub(edge.calls.failed);
-        served(snapshot, edge).find(|it| it.method == edge.calls.method).is_some_and(|it| {
-            // A few slow or failed handlers cannot explain why most calls time out.
-            let duration = if timeouts > replies.max(it.calls / 2) { it.p50 } else { it.p99 };
-            it.calls > 0
-                && it.failed <= timeouts / 10
-                && duration.max(it.oldest) < MAX_PROMPT_DURATION
-        })
+        served(snapshot, edge).find(|method| method.method == edge.calls.method).is_some_and(
+            |method| {
+                // A few slow or failed handlers cannot explain why most calls time out.
+                let duration =
+                    if timeouts > replies.max(method.calls / 2) { method.p50 } else { method.p99 };
+                method.calls > 0
+                    && method.failed <= timeouts / 10
+                    && duration.max(method.oldest) < MAX_PROMPT_DURATION
+            },
+        )
     };
     let edge = edges.first().filter(|_| edges.iter().all(is_prompt))?;
     Some(format!(
@@ -35,9 +38,10 @@ pub(crate) fn network_remedy(snapshot: &ClusterSnapshot, edges: &[Edge<'_>]) -> 
 /// Describes the service's last long call that began before the timeouts, and may hold a lock.
 pub(crate) fn preceding_call(snapshot: &ClusterSnapshot, edge: &Edge<'_>) -> Option<String> {
     let failure = edge.failure()?;
-    let others = served(snapshot, edge).filter(|it| it.method != edge.calls.method);
-    let earlier = others.filter(|it| it.long_running > 0 && it.oldest >= failure.span);
-    let MethodReport { service, method, oldest, .. } = earlier.min_by_key(|it| it.oldest)?;
+    let others = served(snapshot, edge).filter(|method| method.method != edge.calls.method);
+    let earlier = others.filter(|method| method.long_running > 0 && method.oldest >= failure.span);
+    let MethodReport { service, method, oldest, .. } =
+        earlier.min_by_key(|method| method.oldest)?;
     Some(format!(
         "; a call of `{service}.{method}` has run on {} for {}, since before the timeouts",
         edge.calls.node.as_ref()?,
@@ -50,7 +54,9 @@ fn served<'s>(
     snapshot: &'s ClusterSnapshot,
     edge: &'s Edge<'_>,
 ) -> impl Iterator<Item = &'s MethodReport> {
-    let responses = snapshot.responses.iter().filter(|it| Some(it.id) == edge.calls.node_id);
-    let methods = responses.flat_map(|it| &it.report).flat_map(|report| &report.methods);
-    methods.filter(|it| it.service == edge.calls.service)
+    let responses =
+        snapshot.responses.iter().filter(|response| Some(response.id) == edge.calls.node_id);
+    let methods =
+        responses.flat_map(|response| &response.report).flat_map(|report| &report.methods);
+    methods.filter(|method| method.service == edge.calls.service)
 }

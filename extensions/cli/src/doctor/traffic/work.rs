@@ -88,7 +88,7 @@ pub(crate) fn check_work(
 
 /// Whether the work has stopped succeeding, so that its finding is a problem.
 fn is_outage(work: &ClusterWork<'_>) -> bool {
-    let used_to_succeed = work.total(|it| it.baseline.succeeded) > 0;
+    let used_to_succeed = work.total(|report| report.baseline.succeeded) > 0;
     work.has_stopped() || used_to_succeed && work.has_only_client_errors()
 }
 
@@ -135,7 +135,7 @@ fn describe(
         _ => slower(&work, &place),
     };
 
-    let waited = all.longest(|it| it.oldest_waiting).as_secs();
+    let waited = all.longest(|report| report.oldest_waiting).as_secs();
     if waited > 0 {
         text += &format!(
             "; the backlog is {}, and has waited for up to {}",
@@ -187,7 +187,8 @@ fn is_affected(report: &WorkReport, all: &ClusterWork<'_>, condition: WorkCondit
 fn without_reported_absences(text: String, method: &str, snapshot: &ClusterSnapshot) -> String {
     let quorums = quorum_rows(&snapshot.reports());
     let quorum = method.rsplit_once('.').and_then(|(service, _)| quorums.get(service));
-    match quorum.filter(|it| it.tolerance <= 0).and_then(|it| it.absences.as_ref()) {
+    match quorum.filter(|quorum| quorum.tolerance <= 0).and_then(|quorum| quorum.absences.as_ref())
+    {
         Some(absences) => text.replace(&format!("; {absences}"), ""),
         None => text,
     }
@@ -210,7 +211,9 @@ fn failing(
         count(if is_recent { &report.recent } else { &report.streak })
     };
     let unsuccessful = work.total(|report| {
-        counts(report, |it| it.finished().saturating_sub(it.succeeded).saturating_sub(it.not_found))
+        counts(report, |counts| {
+            counts.finished().saturating_sub(counts.succeeded).saturating_sub(counts.not_found)
+        })
     });
     // Publishers count the losses of events that other nodes handle.
     let counted = if work.kind == WorkKind::Event { all } else { work };
@@ -249,20 +252,20 @@ fn has_failing_member(method: &str, snapshot: &ClusterSnapshot) -> bool {
     use FailureCause::{Cancelled, NoProvider, Timeout, Unreachable};
     let edges = live_edges(snapshot).into_iter().filter(|edge| edge.method() == method);
     let mut failures = edges.filter_map(|edge| edge.failure());
-    failures.any(|it| !matches!(it.cause, Cancelled | NoProvider | Timeout | Unreachable))
+    failures.any(|last| !matches!(last.cause, Cancelled | NoProvider | Timeout | Unreachable))
 }
 
 fn stuck(work: &ClusterWork<'_>, all: &ClusterWork<'_>, place: &str) -> Description {
-    let count = work.total(|it| it.long_running.into());
+    let count = work.total(|report| report.long_running.into());
     let units = units(work.kind);
     let (units, verb) =
         if count == 1 { (units.trim_end_matches('s'), "does") } else { (units, "do") };
     let mut text = format!(
         "{count} {units} of {} {place} {verb} not finish; the oldest has run for {}",
         subject(work),
-        age(work.longest(|it| it.oldest_running).as_secs()),
+        age(work.longest(|report| report.oldest_running).as_secs()),
     );
-    match all.longest(|it| it.baseline.p99.max(it.recent.p99)) {
+    match all.longest(|report| report.baseline.p99.max(report.recent.p99)) {
         Duration::ZERO => text += ", and the usual time is unknown",
         usual => text += &format!(", while others take {}", latency(micros(usual).max(1))),
     }
@@ -283,11 +286,11 @@ fn slower(work: &ClusterWork<'_>, place: &str) -> Description {
     let mut text = format!(
         "{} is much slower than before {place}: its p90 is {} instead of {}",
         subject(work),
-        latency(micros(work.longest(|it| it.recent.p90))),
-        latency(micros(work.longest(|it| it.baseline.p90)).max(1)),
+        latency(micros(work.longest(|report| report.recent.p90))),
+        latency(micros(work.longest(|report| report.baseline.p90)).max(1)),
     );
-    let is_queued =
-        example(work, WorkCondition::Slower).is_some_and(|it| it.queued / 2 > it.duration);
+    let is_queued = example(work, WorkCondition::Slower)
+        .is_some_and(|sample| sample.queued / 2 > sample.duration);
     let advice = if is_queued && work.kind == WorkKind::Actor {
         text += ", mostly spent waiting for the actor";
         "look for a hot key with `nebula keys`, for a slow loader, or for another slow method"
@@ -348,15 +351,18 @@ pub(crate) fn example<'w>(
     match condition {
         WorkCondition::Failing => {
             let key = work.reports().find_map(WorkReport::failing_key);
-            let unsuccessful = examples.filter(|it| it.has_failed || !it.error.is_empty());
-            unsuccessful.max_by_key(|it| {
-                (it.has_failed, key.is_some() && it.key.as_deref() == key, it.start)
+            let unsuccessful =
+                examples.filter(|sample| sample.has_failed || !sample.error.is_empty());
+            unsuccessful.max_by_key(|sample| {
+                (sample.has_failed, key.is_some() && sample.key.as_deref() == key, sample.start)
             })
         }
-        WorkCondition::Stuck => examples.filter(|it| it.is_running()).max_by_key(|it| it.duration),
-        _ => {
-            examples.filter(|it| !it.is_running() && it.error.is_empty()).max_by_key(|it| it.start)
+        WorkCondition::Stuck => {
+            examples.filter(|sample| sample.is_running()).max_by_key(|sample| sample.duration)
         }
+        _ => examples
+            .filter(|sample| !sample.is_running() && sample.error.is_empty())
+            .max_by_key(|sample| sample.start),
     }
 }
 
@@ -373,6 +379,7 @@ pub(crate) fn describe_example(example: &WorkSample) -> String {
 }
 
 pub(crate) fn further_steps(name: &str, example: Option<&WorkSample>) -> String {
-    let trace = example.map(|it| format!(" and `nebula trace {}`", shell_word(&it.trace_id)));
+    let trace =
+        example.map(|sample| format!(" and `nebula trace {}`", shell_word(&sample.trace_id)));
     format!("See `nebula work {}`{}", shell_word(name), trace.unwrap_or_default())
 }

@@ -106,7 +106,7 @@ impl Results {
         if self.output == Output::Table {
             let text = result
                 .as_ref()
-                .map_or_else(|error| failure_text(&node, error), |it| it.get().to_owned());
+                .map_or_else(|error| failure_text(&node, error), |value| value.get().to_owned());
             self.groups.entry((result.is_err(), text)).or_default().push(node.to_string());
             return Ok(());
         }
@@ -128,8 +128,8 @@ impl Results {
             executed,
             elapsed_ms: elapsed.as_millis(),
         };
-        let line =
-            serde_json::to_string(&line).map_err(|it| CommandError::MayHaveRun(it.to_string()))?;
+        let line = serde_json::to_string(&line)
+            .map_err(|error| CommandError::MayHaveRun(error.to_string()))?;
         match output::json_text(&line, Output::Json) {
             // A rollout continues, and `main` reports the error.
             Err(CommandError::OutputLost(_)) => Ok(()),

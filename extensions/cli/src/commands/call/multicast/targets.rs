@@ -52,7 +52,9 @@ impl Targets {
             missing: found.missing.into_iter().collect(),
             roster: ServiceRoster::default(),
             missing_hubs: found.missing_hubs,
-            why: found.why.map_or_else(|| "no matching leaf is online".into(), |it| it.to_string()),
+            why: found
+                .why
+                .map_or_else(|| "no matching leaf is online".into(), |why| why.to_string()),
         }
     }
 

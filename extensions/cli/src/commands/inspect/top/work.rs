@@ -55,7 +55,7 @@ impl WorkView {
         let table = render_table(
             headings,
             &OPTIONAL,
-            shown.clone().map(|it| cells(&it.name, it)),
+            shown.clone().map(|row| cells(&row.name, row)),
             list.width.into(),
         );
         let states = [None].into_iter().chain(shown.map(|row| Some(row.state)));

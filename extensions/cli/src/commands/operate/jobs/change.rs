@@ -171,7 +171,9 @@ async fn preview(
     let mut ids = Vec::new();
     for id in BTreeSet::from_iter(&selection.ids) {
         let details = runners.show(*id).await.map_err(query_error)?;
-        ids.extend(details.iter().map(|it| &it.job).filter(is_affected).map(|job| job.id));
+        ids.extend(
+            details.iter().map(|details| &details.job).filter(is_affected).map(|job| job.id),
+        );
     }
     let mut cursor = selection.ids.is_empty().then_some(0);
     while let Some(jobs) = next_page(runners, &selection.filter, &mut cursor).await? {
