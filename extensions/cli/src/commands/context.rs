@@ -114,7 +114,7 @@ fn list(contexts: &ContextDir, output: Output) -> CommandResult {
         rows.push(vec![name, yes_or_blank(is_current), realm, secret, join_limited(&seeds, 8)]);
     }
     match output {
-        Output::Json => output::json(&values.into(), output),
+        Output::Json => output::json(&values.into()),
         Output::Table => {
             output::table(&["CONTEXT", "CURRENT", "REALM", "SECRET", "SEEDS"], &[], rows)
         }

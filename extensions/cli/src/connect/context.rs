@@ -41,10 +41,8 @@ impl ContextDir {
     /// The context selected with `nebula context use`.
     pub(crate) fn current() -> Result<Option<(String, Context)>, CommandError> {
         let Ok(contexts) = Self::open() else { return Ok(None) };
-        contexts
-            .current_name()
-            .map(|name| contexts.read(&name).map(|context| (name, context)))
-            .transpose()
+        let Some(name) = contexts.current_name() else { return Ok(None) };
+        contexts.read(&name).map(|context| Some((name, context)))
     }
 
     pub(crate) fn current_name(&self) -> Option<String> {

@@ -80,11 +80,8 @@ async fn wait_for_cluster(
     }
     let tried = node.membership().joining().borrow().tried.clone();
     let attempts = tried.iter().map(|attempt| format!("{}: {}", attempt.target, attempt.outcome));
-    let proxy = node
-        .incidents()
-        .list()
-        .into_iter()
-        .find(|incident| incident.kind == IncidentKind::ProxyFailed);
+    let mut incidents = node.incidents().list().into_iter();
+    let proxy = incidents.find(|incident| incident.kind == IncidentKind::ProxyFailed);
     node.shutdown().await.discard("a hidden node has nothing to hand over");
     let mut text = format!("cannot find a node of realm `{}`", target.realm);
     if !tried.is_empty() {

@@ -12,6 +12,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use nebula::extend::settings::{config_dir, parse_listen};
+use nebula::nodes::NodeId;
 
 use super::certs::CERTS_VARIABLE;
 use super::{COOKIE_VARIABLE, DEFAULT_REALM};
@@ -68,13 +69,8 @@ pub(crate) fn find() -> Vec<NodeProcess> {
             let cookie = cookie.or_else(|| cookie_in_file(&process, &variables, &realm));
             let certs = certs_dir(&variables).map(|dir| resolve_in_process(&process, dir.as_ref()));
             let is_same_user = real_uid(&process) == real_uid(Path::new("/proc/self"));
-            (cookie.is_some() || certs.is_some()).then_some(NodeProcess {
-                realm,
-                addr,
-                cookie,
-                certs,
-                is_same_user,
-            })
+            let has_credentials = cookie.is_some() || certs.is_some();
+            has_credentials.then_some(NodeProcess { realm, addr, cookie, certs, is_same_user })
         };
         if lock_holders.contains(&id) {
             from_address_files
@@ -100,11 +96,9 @@ fn lock_holders() -> BTreeSet<String> {
 
 fn variables(process: &Path) -> Option<EnvVars> {
     let mut bytes = Vec::new();
-    File::open(process.join("environ"))
-        .ok()?
-        .take(MAX_ENVIRONMENT_BYTES)
-        .read_to_end(&mut bytes)
-        .ok()?;
+    let file = File::open(process.join("environ")).ok()?;
+    file.take(MAX_ENVIRONMENT_BYTES).read_to_end(&mut bytes).ok()?;
+
     let pairs = bytes
         .split(|byte| *byte == 0)
         .filter_map(|pair| str::from_utf8(pair).ok()?.split_once('='));
@@ -136,9 +130,10 @@ fn address_files(
     fs::read_dir(process.join("fd")).into_iter().flatten().flatten().filter_map(move |descriptor| {
         let path = fs::read_link(descriptor.path()).ok()?;
         let (id, _) = path.file_name()?.to_str()?.strip_suffix(".addr")?.split_once('.')?;
-        id.parse::<nebula::nodes::NodeId>()
-            .ok()
-            .filter(|_| runtime_dir.is_none_or(|dir| path.starts_with(dir)))?;
+        if id.parse::<NodeId>().is_err() || runtime_dir.is_some_and(|dir| !path.starts_with(dir)) {
+            return None;
+        }
+
         let realm = path.parent()?.file_name()?.to_str()?.to_owned();
         Some((realm, read_if_owned(process, &descriptor.path())?.trim_end().parse().ok()?))
     })
@@ -182,7 +177,10 @@ fn read_if_owned(process: &Path, path: &Path) -> Option<String> {
     let flags = rustix::fs::OFlags::NONBLOCK.bits().cast_signed();
     let file = File::options().read(true).custom_flags(flags).open(path).ok()?;
     let real_uid = real_uid(process)?;
-    file.metadata().ok().filter(|file| file.is_file() && file.uid() == real_uid)?;
+    if !file.metadata().is_ok_and(|file| file.is_file() && file.uid() == real_uid) {
+        return None;
+    }
+
     let mut text = String::new();
     file.take(MAX_FILE_BYTES).read_to_string(&mut text).ok()?;
     Some(text)

@@ -18,11 +18,8 @@ pub(super) struct LeafQuery {
 }
 
 pub(super) fn hubs_json(snapshot: &ClusterSnapshot) -> Value {
-    let hubs = snapshot
-        .nodes
-        .iter()
-        .filter(|node| has_hub_tag(&node.tags) && node.state != MemberState::Left);
-    let rows = hubs.map(|hub| {
+    let hubs = snapshot.nodes.iter().filter(|node| has_hub_tag(&node.tags));
+    let rows = hubs.filter(|hub| hub.state != MemberState::Left).map(|hub| {
         let response = snapshot.responses.iter().find(|response| response.id.to_string() == hub.id);
         let report = response.and_then(|response| response.report.as_ref().ok()?.hub.as_ref());
         json!({

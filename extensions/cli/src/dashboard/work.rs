@@ -108,6 +108,12 @@ pub(crate) fn totals(
     groups
 }
 
+#[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
+struct Vertex<'a> {
+    kind: &'static str,
+    name: &'a str,
+}
+
 /// Edges from publishers to their subscriptions and queue groups, and from a job's sources through
 /// the job to its service. Each has the statistics of that work as a whole.
 pub(super) fn graph(rows: &[WorkRow], reports: &[NamedReport<'_>]) -> Vec<Value> {
@@ -115,15 +121,15 @@ pub(super) fn graph(rows: &[WorkRow], reports: &[NamedReport<'_>]) -> Vec<Value>
     let by_name = BTreeMap::from_iter(all.iter().map(|work| ((work.kind, &*work.name), work)));
     let mut graph = Vec::new();
     for row in rows.iter().filter(|row| matches!(row.kind, WorkKind::Job | WorkKind::Event)) {
-        let edge = |(from_kind, from): (&str, &str), (to_kind, to): (&str, &str)| {
+        let edge = |from: Vertex<'_>, to: Vertex<'_>| {
             json!({
-                "from": from, "from_kind": from_kind, "to": to, "to_kind": to_kind,
+                "from": from.name, "from_kind": from.kind, "to": to.name, "to_kind": to.kind,
                 "per_second": row.per_second, "failed_per_second": row.failed_per_second,
                 "errors_per_second": 0, "p99_us": row.p99_us, "methods": [], "state": row.state,
                 "is_failing": matches!(row.state, "stopped" | "failing" | "stuck"),
             })
         };
-        let vertex = (row.kind.as_str(), &*row.name);
+        let vertex = Vertex { kind: row.kind.as_str(), name: &row.name };
 
         // A queue group is named `event@group`, but publishers report the sources under `event`.
         let origin_name = match row.name.split_once('@') {
@@ -137,19 +143,21 @@ pub(super) fn graph(rows: &[WorkRow], reports: &[NamedReport<'_>]) -> Vec<Value>
 
         // A job is named after its method, `Service.method`.
         if let (WorkKind::Job, Some((service, _))) = (row.kind, row.name.rsplit_once('.')) {
-            graph.push(edge(vertex, ("service", service)));
+            graph.push(edge(vertex, Vertex { kind: "service", name: service }));
         }
     }
     graph.truncate(MAX_EDGES);
     graph
 }
 
-/// The vertices that start this work, as kind and name: a service, or a node for code outside any
-/// handler.
-fn sources<'w>(work: &'w ClusterWork<'_>) -> BTreeSet<(&'static str, &'w str)> {
+/// The vertices that start this work: a service, or a node for code outside any handler.
+fn sources<'w>(work: &'w ClusterWork<'_>) -> BTreeSet<Vertex<'w>> {
     let sources = work.nodes.iter().flat_map(|(node, report)| {
         let services = report.sources.iter().map(Option::as_deref);
-        services.map(|service| service.map_or(("node", *node), |name| ("service", name)))
+        services.map(|service| match service {
+            Some(name) => Vertex { kind: "service", name },
+            None => Vertex { kind: "node", name: node },
+        })
     });
     sources.collect()
 }

@@ -102,14 +102,10 @@ impl Dependencies {
         };
         match (cause, effect) {
             // Causes on a node or its machine.
-            (Subject::Rejected(names), Absent(nodes)) => {
-                names.iter().any(|name| nodes.contains(name))
-            }
+            (Subject::Rejected(names), Absent(nodes)) => intersect(names, nodes),
             (Restarting(node), Absent(nodes)) => nodes.contains(node),
             (Restarting(node), _) => self.absence_explains(std::slice::from_ref(node), effect),
-            (Absent(nodes), Subject::ReverseLink(from)) => {
-                from.iter().any(|node| nodes.contains(node))
-            }
+            (Absent(nodes), Subject::ReverseLink(from)) => intersect(from, nodes),
             (Absent(nodes), _) => self.absence_explains(nodes, effect),
             (Starved(starved), Stalled(nodes)) => nodes.iter().all(|node| starved.contains(node)),
             (Subject::Blocked(nodes), Work(work)) => {
@@ -169,10 +165,8 @@ impl Dependencies {
     /// Whether `effect` can follow from these nodes being down or unreachable.
     fn absence_explains(&self, nodes: &[String], effect: &Subject) -> bool {
         let serves = |service: &str| {
-            nodes
-                .iter()
-                .filter_map(|node| self.served.get(node))
-                .any(|served| served.contains(service))
+            let mut served = nodes.iter().filter_map(|node| self.served.get(node));
+            served.any(|services| services.contains(service))
         };
         match effect {
             Subject::Seed(name) | Subject::Voter(name) => nodes.contains(name),
@@ -181,7 +175,7 @@ impl Dependencies {
             Subject::Quorum { service, .. } => serves(service),
             Subject::Work(work) => match work.trouble {
                 Trouble::Unreachable | Trouble::Timeouts if !work.nodes.is_empty() => {
-                    work.nodes.iter().any(|node| nodes.contains(node))
+                    intersect(&work.nodes, nodes)
                 }
                 Trouble::Unreachable => serves(&work.service()),
                 Trouble::Failing => work.kind == WorkKind::Multicast && serves(&work.service()),
@@ -231,4 +225,8 @@ impl Dependencies {
         };
         spreads && cause.layer() < Layer::JobOrRequest && self.calls(&effect.service(), &cause.name)
     }
+}
+
+fn intersect(some: &[String], others: &[String]) -> bool {
+    some.iter().any(|name| others.contains(name))
 }

@@ -256,7 +256,7 @@ pub(crate) fn list_ids(output: Output) -> CommandResult {
     match output {
         Output::Json => {
             let ids = FINDINGS.iter().map(|(id, help)| json!({ "id": id, "description": help }));
-            output::json(&ids.collect(), output)
+            output::json(&ids.collect())
         }
         Output::Table => {
             let rows = FINDINGS.iter().map(|(id, help)| vec![(*id).into(), (*help).into()]);

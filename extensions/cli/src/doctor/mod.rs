@@ -90,7 +90,7 @@ pub(crate) async fn doctor(
             findings.sort_by_key(|finding| {
                 (finding.is_problem, finding.remedy.is_some(), !finding.is_ignored)
             });
-            output::json(&json!(findings), output)?;
+            output::json(&json!(findings))?;
         }
         Output::Table => {
             let lines = screen::render(&verdict, output::terminal_width(), is_verbose);

@@ -116,10 +116,9 @@ impl Screen {
             self.lines.extend(shown.map(|root| line(root, "", MAX_TEXT_CHARS)));
             self.count(roots.iter().skip(MAX_ROOTS).collect(), "");
             self.lines.extend(roots.first().and_then(|root| remedy(root, "")));
-            consequences
-                .iter()
-                .take(MAX_CONSEQUENCES)
-                .for_each(|finding| self.shortened(finding, NESTED));
+            for finding in consequences.iter().take(MAX_CONSEQUENCES) {
+                self.shortened(finding, NESTED);
+            }
             return self.count(consequences.iter().skip(MAX_CONSEQUENCES).collect(), NESTED);
         }
         self.lines.extend(with_remedies(roots, ""));

@@ -59,11 +59,8 @@ impl Members<'_> {
     fn join_hidden(&self, names: &[String]) -> String {
         const MAX_NAMES: usize = 8;
         if names.len() > MAX_NAMES && self.statuses().any(|status| status.omitted_leaves > 0) {
-            format!(
-                "{} and at least {} more",
-                names[..MAX_NAMES].join(", "),
-                names.len() - MAX_NAMES
-            )
+            let (shown, rest) = names.split_at(MAX_NAMES);
+            format!("{} and at least {} more", shown.join(", "), rest.len())
         } else {
             join_limited(names, MAX_NAMES)
         }
@@ -145,11 +142,8 @@ fn check_rotation(members: &Members<'_>) -> Option<Finding> {
             |secret: &String| members.names(|status| status.cookie.as_ref() == Some(secret));
         let text =
             format!("{first} is used by {}, and {second} by {}", users(first)?, users(second)?);
-        return Some(notice(
-            FindingId::SecretRotating,
-            text,
-            "finish the swap before you drop the old secret",
-        ));
+        let remedy = "finish the swap before you drop the old secret";
+        return Some(notice(FindingId::SecretRotating, text, remedy));
     }
 
     Some(match nodes_rejecting(accepted) {
@@ -246,9 +240,8 @@ fn describe_expiring(
     due.dedup();
 
     let remedy = due.iter().find_map(|(name, _)| ca_expiry_remedy(name)).unwrap_or(holder_remedy);
-    let describe =
-        |(name, expires): &(String, SystemTime)| format!("`{name}` at {}", Utc(*expires));
-    (!due.is_empty()).then(|| (due.iter().map(describe).collect(), remedy))
+    let texts = due.iter().map(|(name, expires)| format!("`{name}` at {}", Utc(*expires)));
+    (!due.is_empty()).then(|| (texts.collect(), remedy))
 }
 
 /// Checks that all members have the same revocations, and have stored them in a file. Returns
@@ -283,11 +276,8 @@ fn check_revocations(members: &Members<'_>) -> Option<Finding> {
             "if this persists, check that these nodes trust the CA of the admin who revoked",
         )
     } else if let Some(nodes) = members.names(|status| !status.has_stored_revocations) {
-        notice(
-            FindingId::RevocationsNotStored,
-            format!("the {revoked_count} cannot be stored by {nodes}"),
-            export_remedy,
-        )
+        let text = format!("the {revoked_count} cannot be stored by {nodes}");
+        notice(FindingId::RevocationsNotStored, text, export_remedy)
     } else {
         passed(CHECK, format!("all nodes have stored {revoked_count}"))
     })

@@ -89,15 +89,13 @@ pub(crate) fn truncate(text: &str, max: usize) -> String {
     }
 }
 
-/// Prints a JSON value, pretty-printed in table mode.
-pub(crate) fn json(value: &Value, output: Output) -> CommandResult {
-    line(&escaped(&match output {
-        Output::Json => format!("{value}"),
-        Output::Table => format!("{value:#}"),
-    }))
+/// Prints a JSON value on one line.
+pub(crate) fn json(value: &Value) -> CommandResult {
+    line(&escaped(&value.to_string()))
 }
 
-/// Like [`json`], but takes valid serialized JSON, so that numbers keep their full precision.
+/// Prints valid serialized JSON, whose numbers keep their full precision. It is indented in table
+/// mode.
 pub(crate) fn json_text(json: &str, output: Output) -> CommandResult {
     line(&escaped(&format_json(json, output)))
 }

@@ -86,11 +86,8 @@ pub(crate) fn waterfall(replies: &[(String, WorkSamples)], now: SystemTime) -> V
     samples.sort_by_key(|(_, sample)| sample.start);
     let links =
         BTreeMap::from_iter(replies.iter().flat_map(|(_, reply)| reply.links.iter().copied()));
-    let spans = samples
-        .iter()
-        .enumerate()
-        .filter_map(|(index, (_, sample))| Some((sample.span_id?, index)));
-    let spans = BTreeMap::from_iter(spans);
+    let ids = samples.iter().map(|(_, sample)| sample.span_id).enumerate();
+    let spans = BTreeMap::from_iter(ids.filter_map(|(index, id)| Some((id?, index))));
     let mut children = BTreeMap::<_, Vec<_>>::new();
     for (index, (_, sample)) in samples.iter().enumerate() {
         let ancestors = std::iter::successors(sample.parent_id, |id| links.get(id).copied());

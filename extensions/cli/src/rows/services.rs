@@ -145,12 +145,13 @@ pub(crate) fn served_rows(node: &Node) -> Vec<ServiceRow> {
                 methods: instance.methods.iter().map(|method| method.name.clone()).collect(),
                 ..ServiceRow::default()
             });
-            let methods = instance.methods.into_iter();
-            row.signatures.extend(
-                methods.map(|method| {
-                    (method.name, method.key.to_string(), instance.node_name.clone())
-                }),
-            );
+            for method in instance.methods {
+                row.signatures.push((
+                    method.name,
+                    method.key.to_string(),
+                    instance.node_name.clone(),
+                ));
+            }
             row.nodes.push(instance.node_name);
         }
     }

@@ -56,9 +56,8 @@ pub(crate) async fn call(
             output::note(text);
         }
         let mut missing = targets.missing.clone();
-        missing.extend(
-            (1..=targets.roster.unnamed).map(|number| format!("(declared replica {number})")),
-        );
+        let unnamed = 1..=targets.roster.unnamed;
+        missing.extend(unnamed.map(|number| format!("(declared replica {number})")));
         report_missing(&missing, targets.max_names(), options).map_err(|text| {
             not_run(format!("{text}; the method did not run, because of `--require-all`"))
         })?;
@@ -130,9 +129,7 @@ fn dry_run(targets: &Targets, options: &MulticastOptions, output: Output) -> Com
         })?;
     }
     nodes.iter().try_for_each(|node| match output {
-        Output::Json => {
-            output::json(&json!({ "node": &*node.name, "id": node.id.to_string() }), output)
-        }
+        Output::Json => output::json(&json!({ "node": &*node.name, "id": node.id.to_string() })),
         Output::Table => output::text(&format!("  {node}")),
     })
 }
@@ -146,45 +143,44 @@ async fn call_concurrently(
     let options = &command.multicast;
     let call = request.multicast();
 
-    // `None` if every node has to succeed.
-    let is_quorum_reached = match options.quorum {
-        Some(size) => {
-            let votes = match size {
-                QuorumSize::Majority => call.quorum(majority()),
-                QuorumSize::AvailableMajority => call.quorum(available_majority()),
-                QuorumSize::AtLeast(count) => call.quorum(at_least(count.get())),
-            };
-            // The CLI's node waits for the stragglers when it shuts down.
-            match votes.await {
-                Ok(votes) => {
-                    let total = pluralize(votes.total(), "node");
-                    output::note(&format!("reached a quorum of {} of {total}", votes.required()));
-                    results.add_all(votes).map(|()| Some(true))?
-                }
-                Err(QuorumError::NotReached(entries) | QuorumError::Deadline(entries)) => {
-                    results.add_all(entries).map(|()| Some(false))?
-                }
-                Err(QuorumError::NoTarget(report)) if !targets.are_leaves => {
-                    let MethodName { service, method } = &command.method;
-                    return Err(not_run(format!(
-                        "{report}; `nebula why {service}.{method}` shows why nodes are excluded"
-                    )));
-                }
-                Err(error) => return Err(not_run(error)),
+    let has_succeeded = if let Some(size) = options.quorum {
+        let votes = match size {
+            QuorumSize::Majority => call.quorum(majority()),
+            QuorumSize::AvailableMajority => call.quorum(available_majority()),
+            QuorumSize::AtLeast(count) => call.quorum(at_least(count.get())),
+        };
+        // The CLI's node waits for the stragglers when it shuts down.
+        match votes.await {
+            Ok(votes) => {
+                let total = pluralize(votes.total(), "node");
+                output::note(&format!("reached a quorum of {} of {total}", votes.required()));
+                results.add_all(votes).map(|()| true)?
             }
-        }
-        None if options.first => match call.first().await {
-            Ok(reply) => results.add_all([reply.into()]).map(|()| Some(true))?,
-            Err(FirstError::NoSuccess(entries)) => {
-                results.add_all(entries).map(|()| Some(false))?
+            Err(QuorumError::NotReached(entries) | QuorumError::Deadline(entries)) => {
+                results.add_all(entries).map(|()| false)?
+            }
+            Err(QuorumError::NoTarget(report)) if !targets.are_leaves => {
+                let MethodName { service, method } = &command.method;
+                let advice =
+                    format!("`nebula why {service}.{method}` shows why nodes are excluded");
+                return Err(not_run(format!("{report}; {advice}")));
             }
             Err(error) => return Err(not_run(error)),
-        },
-        None => results.add_stream(call.stream()).await.map(|()| None)?,
+        }
+    } else if options.first {
+        match call.first().await {
+            Ok(reply) => results.add_all([reply.into()]).map(|()| true)?,
+            Err(FirstError::NoSuccess(entries)) => results.add_all(entries).map(|()| false)?,
+            Err(error) => return Err(not_run(error)),
+        }
+    } else {
+        results.add_stream(call.stream()).await?;
+        results.require_all().is_ok()
     };
+
     if results.names.is_empty() {
         return Err(not_run(&targets.why));
     }
     results.print_groups()?;
-    results.result(is_quorum_reached)
+    if has_succeeded { Ok(()) } else { Err(results.error()) }
 }

@@ -22,18 +22,14 @@ pub(crate) async fn calls(node: &Node, service: Option<&str>, output: Output) ->
     let running = running_rows(&reports, service);
     let failed = failure_rows(&reports, service);
     if output == Output::Json {
-        return output::json(&json!({ "running": running, "failed": failed }), output);
+        return output::json(&json!({ "running": running, "failed": failed }));
     }
     let rows = running.into_iter().map(|row| {
         let method = format!("{}.{}", row.service, row.method);
         vec![method, row.node, row.running.to_string(), age(row.oldest_ms / 1000)]
     });
-    print_section(
-        &["METHOD", "NODE", "RUNNING", "OLDEST"],
-        &[],
-        rows.collect(),
-        "no running calls",
-    )?;
+    let headings = ["METHOD", "NODE", "RUNNING", "OLDEST"];
+    print_section(&headings, &[], rows.collect(), "no running calls")?;
     output::line("")?;
     print_failures(&reports, service)
 }
@@ -82,7 +78,7 @@ pub(crate) async fn node_details(node: &Node, name: &str, output: Output) -> Com
                 "outgoing": Vec::from_iter(edges(&reports).iter().map(|edge| edge.calls)),
                 "failed": failure_rows(&reports, None),
             });
-            output::json(&details, output)?;
+            output::json(&details)?;
             continue;
         }
         print_summary(&row)?;
@@ -96,13 +92,9 @@ pub(crate) async fn node_details(node: &Node, name: &str, output: Output) -> Com
 }
 
 fn print_summary(row: &NodeRow) -> CommandResult {
-    output::text(&format!(
-        "{} ({}) at {}: {}",
-        row.name,
-        row.id,
-        row.location(),
-        row.state_text()
-    ))?;
+    let NodeRow { name, id, .. } = row;
+    output::text(&format!("{name} ({id}) at {}: {}", row.location(), row.state_text()))?;
+
     let columns = ["TAGS", "VERSION", "UP", "CPU", "MEMORY", "RUNNING", "QUEUED", "GAUGES"];
     let cells = columns.map(|heading| (heading.to_lowercase(), row.cell(heading)));
     let present = cells.iter().filter(|(_, cell)| !matches!(&**cell, "" | "-"));
@@ -115,13 +107,9 @@ fn print_activity(reports: &[NamedReport<'_>]) -> CommandResult {
         let running = format!("{} of {}", row.running, row.max_concurrent);
         vec![row.service, row.state, running, row.queued.to_string()]
     });
+    let headings = ["SERVICE", "STATE", "RUNNING", "QUEUED"];
     output::line("")?;
-    print_section(
-        &["SERVICE", "STATE", "RUNNING", "QUEUED"],
-        &[],
-        services.collect(),
-        "no services",
-    )?;
+    print_section(&headings, &[], services.collect(), "no services")?;
 
     let methods = method_rows(reports, None).into_iter().map(|row| {
         let oldest = if row.running > 0 { age(row.oldest_ms / 1000) } else { "-".to_owned() };

@@ -46,7 +46,7 @@ pub(crate) async fn nodes(node: &Node, scope: ListScope, output: Output) -> Comm
         .into_iter()
         .partition(|node| node.state == MemberState::Left && scope != ListScope::All);
     if output == Output::Json {
-        return output::json(&json!(nodes), output);
+        return output::json(&json!(nodes));
     }
     let mut headings = vec![
         "NODE", "STATE", "ADDRESS", "MACHINE", "TAGS", "CPU", "MEMORY", "CALLS/S", "FAILED/S",
@@ -81,7 +81,7 @@ pub(crate) async fn services(node: &Node, scope: ListScope, output: Output) -> C
         ListScope::All => true,
     });
     if output == Output::Json {
-        return output::json(&json!(services), output);
+        return output::json(&json!(services));
     }
     let has_quorums = services.iter().any(|row| row.quorum.is_some());
     let rows = services.into_iter().map(|row| {
@@ -91,9 +91,8 @@ pub(crate) async fn services(node: &Node, scope: ListScope, output: Output) -> C
             (nodes, Some(problem)) => format!("{nodes} ({problem})"),
         };
         let mut cells = vec![row.service, row.version, row.methods.len().to_string(), nodes];
-        cells.extend(
-            has_quorums.then(|| row.quorum.map(|quorum| quorum.summary()).unwrap_or_default()),
-        );
+        let quorum = row.quorum.map(|quorum| quorum.summary()).unwrap_or_default();
+        cells.extend(has_quorums.then_some(quorum));
         cells
     });
     let mut headings = vec!["SERVICE", "VERSION", "METHODS", "NODES"];
@@ -119,7 +118,7 @@ pub(crate) async fn history(
     incidents.reverse();
     note_missing_reports(&responses);
     if output == Output::Json {
-        return output::json(&json!(incidents), output);
+        return output::json(&json!(incidents));
     }
     if incidents.is_empty() {
         let subject = subject.map(|name| format!(" for a node or service named {name}"));
@@ -149,7 +148,7 @@ pub(crate) async fn describe(node: &Node, service: &str, output: Output) -> Comm
         Err(error) => return Err(request_error(&error)),
     };
     match output {
-        Output::Json => output::json(&json!(description), output),
+        Output::Json => output::json(&json!(description)),
         Output::Table => {
             output::line(&description.to_string())?;
             crate::output::schemas::lines(&description)

@@ -23,18 +23,15 @@ pub(crate) async fn list(node: &Node, output: Output) -> CommandResult {
             json!({ "event": name, "version": version, "published": row.published,
                     "publishers": row.publishers, "subscribers": row.subscribers })
         });
-        return output::json(&rows.collect(), output);
+        return output::json(&rows.collect());
     }
     let rows = rows.into_iter().map(|((name, version), row)| {
         let publishers = join_limited(&row.publishers, 4);
         let subscribers = join_limited(&row.subscribers, 4);
         vec![name, version.to_string(), row.published.to_string(), publishers, subscribers]
     });
-    output::table(
-        &["EVENT", "VERSION", "PUBLISHED", "PUBLISHERS", "SUBSCRIBERS"],
-        &["VERSION"],
-        rows,
-    )
+    let headings = ["EVENT", "VERSION", "PUBLISHED", "PUBLISHERS", "SUBSCRIBERS"];
+    output::table(&headings, &["VERSION"], rows)
 }
 
 /// Whether a node has published events of this name.
@@ -88,11 +85,8 @@ async fn print_events(node: &Node, name: &str, key: Option<&str>, output: Output
         && let Some(event) = events.try_next().await.map_err(|error| request_error(&error))?
     {
         if event.missed > 0 {
-            eprintln!(
-                "nebula: {} events of {} were missed",
-                event.missed,
-                truncate(&event.publisher, 60)
-            );
+            let publisher = truncate(&event.publisher, 60);
+            eprintln!("nebula: {} events of {publisher} were missed", event.missed);
         }
         match output {
             Output::Table => {

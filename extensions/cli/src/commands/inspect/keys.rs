@@ -43,18 +43,14 @@ pub(crate) async fn keys(node: &Node, command: &KeysCommand, output: Output) -> 
     while let Some((name, report)) = responses.next().await {
         match report {
             Ok(Some(report)) => {
-                actors.extend(
-                    report.busiest.iter().map(|actor| ActorRow::new(service, &name, actor)),
-                );
+                let busiest = report.busiest.iter();
+                actors.extend(busiest.map(|actor| ActorRow::new(service, &name, actor)));
                 nodes.push((name, report.count, report.max_objects));
             }
             Ok(None) => {}
             Err(error) => {
-                eprintln!(
-                    "nebula: no response from {}: {}",
-                    truncate(&name, 100),
-                    truncate(&error.to_string(), 400)
-                );
+                let reason = truncate(&error.to_string(), 400);
+                eprintln!("nebula: no response from {}: {reason}", truncate(&name, 100));
                 unresponsive.push(name);
                 denial = denial.or(Some(error).filter(CallError::is_denied_by_policy));
             }
@@ -68,10 +64,7 @@ pub(crate) async fn keys(node: &Node, command: &KeysCommand, output: Output) -> 
         let row =
             |(node, count, max)| json!({ "node": node, "objects": count, "max_objects": max });
         let nodes: Vec<_> = nodes.into_iter().map(row).collect();
-        return output::json(
-            &json!({ "nodes": nodes, "objects": actors, "silent": unresponsive }),
-            output,
-        );
+        return output::json(&json!({ "nodes": nodes, "objects": actors, "silent": unresponsive }));
     }
     if !actors.is_empty() {
         let rows = actors.into_iter().map(|row| {

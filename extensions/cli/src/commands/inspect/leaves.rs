@@ -26,7 +26,7 @@ pub(crate) async fn list(
     })?;
     let LeafList { rows, missing_hubs, .. } = list.with_lost_hubs(&history.departures);
     let printed = match output {
-        Output::Json => output::json(&json!(rows), output),
+        Output::Json => output::json(&json!(rows)),
         Output::Table => print_table(rows, if all { usize::MAX } else { MAX_TABLE_ROWS }),
     };
     // Also after a broken pipe, whose status is 0.

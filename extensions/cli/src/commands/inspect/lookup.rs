@@ -20,7 +20,7 @@ pub(crate) async fn lookup(node: &Node, key: &str, output: Output) -> CommandRes
             "complete": found.is_complete(),
             "truncated": found.is_truncated(),
         });
-        output::json(&answer, output)?;
+        output::json(&answer)?;
     } else if !providers.is_empty() {
         output::table(&["NODE", "ID", "METADATA"], &[], providers.iter().map(to_row))?;
     }

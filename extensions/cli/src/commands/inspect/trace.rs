@@ -23,7 +23,7 @@ pub(crate) async fn trace(node: &Node, trace: &TraceContext, output: Output) -> 
             "trace_id": id, "is_recorded": trace.is_recorded(), "units": rows,
             "is_truncated": found.is_truncated(), "missing": found.missing,
         });
-        output::json(&answer, output)?;
+        output::json(&answer)?;
     } else if !rows.is_empty() {
         print(&rows)?;
     }

@@ -148,7 +148,7 @@ impl Candidates<'_> {
             "others": Vec::from_iter(others), "selector": on.map(Selector::to_string),
             "failing": self.failing,
         });
-        output::json(&value, Output::Json)
+        output::json(&value)
     }
 
     fn print_table(self) -> CommandResult {

@@ -66,7 +66,7 @@ pub(crate) async fn why_from(
         let order = Vec::from_iter(order);
         let excluded = Vec::from_iter(excluded);
         let value = json!({ "method": name, "from": from, "order": order, "others": excluded });
-        return output::json(&value, output);
+        return output::json(&value);
     }
     let eligible = view.candidates.len();
     output::text(&format!("{from} has {eligible} eligible nodes for {name}, tried in this order"))?;

@@ -42,20 +42,17 @@ pub(crate) async fn work(node: &Node, name: Option<&str>, output: Output) -> Com
         reports.iter().filter(|(_, report)| report.omitted_work > 0).map(|(node, _)| *node),
     );
     if !truncated.is_empty() {
-        output::note(&truncate(
-            &format!("the least busy work of {} is omitted", join_limited(&truncated, 8)),
-            600,
-        ));
+        let text = format!("the least busy work of {} is omitted", join_limited(&truncated, 8));
+        output::note(&truncate(&text, 600));
     }
     if let Some(name) = name {
         return details(node, name, &reports, output).await;
     }
     let rows = work_rows(&reports);
     match output {
-        Output::Json => output::json(
-            &json!({ "work": rows, "missing": missing, "truncated": truncated }),
-            output,
-        ),
+        Output::Json => {
+            output::json(&json!({ "work": rows, "missing": missing, "truncated": truncated }))
+        }
         Output::Table if rows.is_empty() => output::line("no work in the last ten minutes"),
         Output::Table => {
             output::table(&HEADINGS, &OPTIONAL, rows.iter().map(|row| cells(&row.name, row)))
@@ -94,7 +91,6 @@ async fn details(
     if output == Output::Json {
         return output::json(
             &json!({ "work": rows, "samples": examples, "missing": found.missing }),
-            output,
         );
     }
     let headings = [&["NODE"], &HEADINGS[1..]].concat();

@@ -226,7 +226,7 @@ pub(crate) async fn reclaim(node: &Node, output: Output) -> CommandResult {
     let reclaimed = node.reclaim_writer_ids().await;
     let count = reclaimed.map_err(not_run)?;
     match output {
-        Output::Json => output::json(&json!({ "reclaimed": count }), output),
+        Output::Json => output::json(&json!({ "reclaimed": count })),
         Output::Table => output::line(&format!("writer ids reclaimed: {count}")),
     }
 }
@@ -263,7 +263,7 @@ async fn wait_until_departed(node: &Node, name: &str) -> CommandResult {
 
 fn print(name: &str, state: &str, output: Output) -> CommandResult {
     match output {
-        Output::Json => output::json(&json!({ "name": name, "state": state }), output),
+        Output::Json => output::json(&json!({ "name": name, "state": state })),
         Output::Table => output::line(&output::escaped(&format!("{name} is {state}"))),
     }
 }

@@ -46,7 +46,7 @@ pub(crate) async fn voters(
     let mut findings = check_voters(&voters, &locks, &incidents);
     findings.retain(|finding| finding.remedy.is_some());
     match output {
-        Output::Json => output::json(&json!(voters), output)?,
+        Output::Json => output::json(&json!(voters))?,
         Output::Table if voters.is_empty() => output::line("the cluster has no voters")?,
         Output::Table => print(&voters).and_then(|()| doctor::print(&findings))?,
     }
@@ -200,7 +200,7 @@ pub(crate) async fn locks(node: &Node, output: Output) -> CommandResult {
             json!({ "lock": lock.name, "node": node, "token": token, "waiting": lock.waiting,
                     "waiting_nodes": lock.waiting_nodes })
         });
-        return output::json(&locks.collect(), output);
+        return output::json(&locks.collect());
     }
     if locks.is_empty() {
         return output::line("no locks are held");

@@ -165,7 +165,7 @@ fn show(dir: &Path, output: Output) -> CommandResult {
                 "role": id.role, "tags": id.tags, "issued": issued, "expires": expires, "ca": authority,
                 "key": key, "foreign_names": foreign_names, "warnings": warnings,
             });
-            output::json(&value, output)?;
+            output::json(&value)?;
         }
         Output::Table => {
             for (label, value) in [

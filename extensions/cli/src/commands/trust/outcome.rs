@@ -75,7 +75,7 @@ impl Outcome {
                 "disconnected_hidden": hidden, "confirmed": confirmed, "not_stored": not_stored,
                 "unconfirmed": unconfirmed,
             });
-            output::json(&value, output)?;
+            output::json(&value)?;
         } else if self.is_confirmed() {
             let count = pluralize(confirmed.len(), "node");
             let list = join_limited(confirmed, 20);

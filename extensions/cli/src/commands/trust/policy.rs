@@ -30,7 +30,7 @@ pub(crate) fn run(
     }
     flaws.iter().for_each(|flaw| eprintln!("warning: {flaw}"));
     if output == Output::Json {
-        return output::json(&json!({ "mode": mode, "fingerprint": fingerprint }), output);
+        return output::json(&json!({ "mode": mode, "fingerprint": fingerprint }));
     }
     output::text(&format!("valid: mode {mode}, fingerprint {fingerprint}"))
 }

@@ -218,7 +218,7 @@ async fn print_all(node: &Node, command: &RevokeCommand, output: Output) -> Comm
     match output {
         Output::Json => {
             let value = |row: Vec<String>| json!({ "name": row[0], "issued_until": row[1], "signer": row[2] });
-            output::json(&rows.map(value).collect(), output)
+            output::json(&rows.map(value).collect())
         }
         Output::Table => {
             // A key is copied from here, so it stays whole even in a narrow terminal.

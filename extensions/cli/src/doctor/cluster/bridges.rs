@@ -41,9 +41,8 @@ fn imports(service: &ServiceRecord) -> Vec<(&str, String)> {
     let entry = service.name.strip_prefix(IMPORTS_PREFIX);
     if let Some((event, _)) = entry.and_then(|entry| entry.split_once('@')) {
         let clusters = service.methods.iter().map(|method| method.name.as_str());
-        return clusters
-            .map(|cluster| (cluster, format!("event {}", in_cluster(event, cluster))))
-            .collect();
+        let import = |cluster| format!("event {}", in_cluster(event, cluster));
+        return clusters.map(|cluster| (cluster, import(cluster))).collect();
     }
     let cluster =
         service.metadata.get(CLUSTERS_METADATA).filter(|_| !is_internal_service(&service.name));

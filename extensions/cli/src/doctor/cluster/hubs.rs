@@ -61,10 +61,8 @@ fn check_capacity(hubs: &[(&str, &HubReport)]) -> Vec<Finding> {
             format!("without {largest_name}, the hubs could take only {remaining} of {fleet}");
         notice(FindingId::NoSpareHub, text, CAPACITY_REMEDY)
     } else {
-        passed(
-            "hubs",
-            format!("{} have {fleet}, and capacity for {capacity}", pluralize(open.len(), "hub")),
-        )
+        let hubs = pluralize(open.len(), "hub");
+        passed("hubs", format!("{hubs} have {fleet}, and capacity for {capacity}"))
     });
     findings
 }

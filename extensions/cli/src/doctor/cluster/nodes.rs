@@ -50,12 +50,8 @@ pub(crate) fn check_responses(snapshot: &ClusterSnapshot) -> Vec<Finding> {
     let mut findings = Vec::from_iter(unresponsive.into_iter().map(|(host, (names, error))| {
         let remedy = "check that machine: the process may be frozen, or the machine may be down or \
             partitioned";
-        problem(
-            FindingId::NodeUnresponsive,
-            format!("no response from {} on {host}: {error}", join_limited(&names, 8)),
-            remedy,
-        )
-        .about(absent(names))
+        let text = format!("no response from {} on {host}: {error}", join_limited(&names, 8));
+        problem(FindingId::NodeUnresponsive, text, remedy).about(absent(names))
     }));
 
     if !behind_nat.is_empty() {
@@ -119,11 +115,8 @@ pub(crate) fn check_departures(snapshot: &ClusterSnapshot) -> Vec<Finding> {
     findings.extend(unmissed_nodes(snapshot));
     if !snapshot.has_departure_reports {
         let remedy = "run `doctor` again once a node responds";
-        findings.push(notice(
-            FindingId::DeparturesUnknown,
-            "no node has reported whether any nodes are lost",
-            remedy,
-        ));
+        let text = "no node has reported whether any nodes are lost";
+        findings.push(notice(FindingId::DeparturesUnknown, text, remedy));
     } else if findings.is_empty() {
         // A roster can lack a member that was not lost, so "no node is missing" could be untrue.
         let lacks_member = snapshot.rosters.iter().any(|roster| roster.absences.is_some());
@@ -135,14 +128,8 @@ pub(crate) fn check_departures(snapshot: &ClusterSnapshot) -> Vec<Finding> {
     let drained: Vec<_> = drained.map(|node| &node.name).collect();
     if let Some(first) = drained.first() {
         let remedy = format!("run `nebula resume {first}` to return it to service");
-        findings.push(
-            notice(
-                FindingId::NodeDrained,
-                format!("out of service: {}", join_limited(&drained, 8)),
-                remedy,
-            )
-            .about(absent(drained)),
-        );
+        let text = format!("out of service: {}", join_limited(&drained, 8));
+        findings.push(notice(FindingId::NodeDrained, text, remedy).about(absent(drained)));
     }
     findings
 }
@@ -308,11 +295,8 @@ pub(crate) fn check_services(snapshot: &ClusterSnapshot) -> Vec<Finding> {
         } else {
             "start or resume a node that serves it"
         };
-        let finding = notice(
-            FindingId::NoProvider,
-            format!("{} {verb} {reason}", join_limited(&names, 6)),
-            remedy,
-        );
+        let text = format!("{} {verb} {reason}", join_limited(&names, 6));
+        let finding = notice(FindingId::NoProvider, text, remedy);
         finding.about(Subject::Unserved(services)).problem_if(!is_intended)
     });
     findings.collect()

@@ -171,11 +171,11 @@ fn differing_counts(roster: &ServiceRoster) -> Option<Finding> {
     let mut by_count = BTreeMap::<_, Vec<_>>::new();
     running(roster).for_each(|(name, count)| by_count.entry(count).or_default().push(name));
 
-    let describe = |(count, names): (&u16, &Vec<&str>)| match count {
+    let counts = by_count.iter().map(|(count, names)| match count {
         0 => format!("none on {}", join_limited(names, 3)),
         _ => format!("{count} on {}", join_limited(names, 3)),
-    };
-    let counts = Vec::from_iter(by_count.iter().map(describe)).join("; ");
+    });
+    let counts = Vec::from_iter(counts).join("; ");
     let text = format!("the replicas of {} declare different counts: {counts}", subject(roster));
     let remedy = "finish the rollout; until then, only the smallest count holds in a partition";
     (by_count.len() > 1).then(|| notice(FindingId::ReplicaCountsDiffer, text, remedy))

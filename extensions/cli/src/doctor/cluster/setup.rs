@@ -23,11 +23,8 @@ pub(crate) fn check_names(snapshot: &ClusterSnapshot) -> Vec<Finding> {
         let locations = join_limited(duplicates.iter().map(NodeRow::location), 4);
         let text =
             format!("{} nodes are named {}: {locations}", duplicates.len(), duplicates[0].name);
-        problem(
-            FindingId::DuplicateName,
-            text,
-            "give each node a unique name, because a vote counts each name once",
-        )
+        let remedy = "give each node a unique name, because a vote counts each name once";
+        problem(FindingId::DuplicateName, text, remedy)
     });
     findings.collect()
 }
@@ -127,11 +124,8 @@ pub(crate) fn check_clocks(snapshot: &ClusterSnapshot) -> Vec<Finding> {
     if skewed.len() > 1 && skewed.len() == snapshot.reports().len() {
         remedy += ". Every node differs, so check the local clock first";
     }
-    vec![problem(
-        FindingId::ClockSkew,
-        format!("the clock of {}", join_limited(&skewed, 4)),
-        remedy,
-    )]
+    let text = format!("the clock of {}", join_limited(&skewed, 4));
+    vec![problem(FindingId::ClockSkew, text, remedy)]
 }
 
 /// Reports different traits with the same name. Many nodes may report the same pair.

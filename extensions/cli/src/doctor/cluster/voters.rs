@@ -40,6 +40,10 @@ pub(crate) fn check_voters_in_rollout(snapshot: &ClusterSnapshot) -> Vec<Finding
     findings
 }
 
+fn is_absent(voter: &VoterRow) -> bool {
+    matches!(voter.state, VoterState::Missing | VoterState::Silent)
+}
+
 /// Whether the voter is absent because its node shuts down, or has just done so.
 fn is_restarting(voter: &VoterRow, snapshot: &ClusterSnapshot) -> bool {
     let mut nodes = snapshot.nodes.iter();
@@ -53,7 +57,7 @@ fn is_restarting(voter: &VoterRow, snapshot: &ClusterSnapshot) -> bool {
     let has_just_left =
         departure.is_some_and(|row| row.kind == IncidentKind::Left && row.last_ms < MAX_RESTART_MS);
 
-    matches!(voter.state, VoterState::Missing | VoterState::Silent)
+    is_absent(voter)
         && (is_draining || has_just_left)
         && !is_displaced(&snapshot.incidents, &voter.name)
 }
@@ -93,13 +97,8 @@ pub(crate) fn check_voters<T>(
         }
     };
 
-    let absent = voters
-        .iter()
-        .filter(|voter| matches!(voter.state, VoterState::Missing | VoterState::Silent));
-    let displaced: Vec<&str> = absent
-        .map(|voter| voter.name.as_str())
-        .filter(|name| is_displaced(incidents, name))
-        .collect();
+    let absent = voters.iter().filter(|voter| is_absent(voter)).map(|voter| voter.name.as_str());
+    let displaced = Vec::from_iter(absent.filter(|name| is_displaced(incidents, name)));
     let separate = voters.iter().filter(needs_separate_finding);
     let mut findings =
         Vec::from_iter(separate.filter_map(|voter| check_voter(voter, voters, &displaced)));
@@ -153,6 +152,8 @@ fn displaced_remedy(names: &[&str]) -> String {
 fn check_voter(voter: &VoterRow, voters: &[VoterRow], displaced: &[&str]) -> Option<Finding> {
     let name = &voter.name;
     let text = voter.message();
+    let namesakes = || voters.iter().filter(|other| other.name == *name);
+
     let remedy = match voter.state {
         VoterState::Missing | VoterState::Silent if displaced.contains(&name.as_str()) => {
             displaced_remedy(&[name.as_str()])
@@ -167,12 +168,10 @@ fn check_voter(voter: &VoterRow, voters: &[VoterRow], displaced: &[&str]) -> Opt
         VoterState::Duplicate => "never copy or restore a voter's data directory".to_owned(),
         // A voter of the same name is voting. The next arm's advice would send the operator to the
         // directory of that healthy voter.
-        VoterState::NoVote if voters.iter().any(|row| row.name == *name && row.state.votes()) => {
+        VoterState::NoVote if namesakes().any(|other| other.state.votes()) => {
             format!("two nodes are named {name}; stop the one whose voter is not a member")
         }
-        VoterState::NoVote
-            if voters.iter().any(|row| row.name == *name && row.state.has_vote()) =>
-        {
+        VoterState::NoVote if namesakes().any(|other| other.state.has_vote()) => {
             format!(
                 "its data directory is not the member's: restart the node with the right \
                  directory or, if that is lost, with an empty one and run \

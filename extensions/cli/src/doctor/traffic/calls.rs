@@ -44,9 +44,8 @@ impl FailingMethod<'_> {
                 edge.calls.calls > edge.calls.failed.saturating_mul(HEALTHY_CALLS_PER_FAILURE);
             edge.method() == self.name && is_other_node && fails_rarely
         };
-        unique_names(
-            all_edges.iter().filter(is_healthy).filter_map(|edge| edge.calls.node.as_deref()),
-        )
+        let healthy = all_edges.iter().filter(is_healthy);
+        unique_names(healthy.filter_map(|edge| edge.calls.node.as_deref()))
     }
 
     /// A denied call is the fault of its client, such as a user without permission, unless a
@@ -156,12 +155,8 @@ fn blocked_callers(method: &FailingMethod<'_>, failing: &[FailingMethod<'_>]) ->
             let is_caller = |edge: &Edge<'_>| edge.calls.caller.as_deref() == Some(caller.service);
             is_slow && caller.cause == FailureCause::Timeout && callee.edges.iter().any(is_caller)
         };
-        pending.extend(
-            failing
-                .iter()
-                .filter(waits_for_callee)
-                .filter(|caller| found.insert(caller.name.clone())),
-        );
+        let callers = failing.iter().filter(waits_for_callee);
+        pending.extend(callers.filter(|caller| found.insert(caller.name.clone())));
     }
     found
 }
@@ -261,11 +256,8 @@ pub(super) fn last_error(method: &str, last: &Symptom) -> String {
     if message.is_empty() {
         return String::new();
     }
-    format!(
-        ". Last error, {} ago: {}",
-        age(last.age.as_secs()),
-        truncate(message, MAX_MESSAGE_CHARS)
-    )
+    let ago = age(last.age.as_secs());
+    format!(". Last error, {ago} ago: {}", truncate(message, MAX_MESSAGE_CHARS))
 }
 
 fn failure_phrase(cause: FailureCause) -> &'static str {

@@ -1,7 +1,7 @@
 //! Conditions that are often intended, but may explain unhealthy work: changed rates and
 //! changed answers. Each check compares recent work with its *baseline*, the time before.
 
-use nebula::diagnostics::{WorkCondition, WorkCounts};
+use nebula::diagnostics::{WorkCondition, WorkCounts, WorkReport};
 
 use super::work::{describe_example, example, further_steps};
 use crate::doctor::finding::{Finding, notice};
@@ -61,17 +61,17 @@ fn routine_errors(mut work: ClusterWork<'_>) -> Option<Finding> {
     }
 
     let errors = |counts: &WorkCounts| counts.not_found.saturating_add(counts.client_errors);
-    let percent = |errors: u64, finished: u64| errors.saturating_mul(100) / finished.max(1);
+    let percent = |counts: fn(&WorkReport) -> &WorkCounts| {
+        let finished = work.total(|report| counts(report).finished());
+        work.total(|report| errors(counts(report))).saturating_mul(100) / finished.max(1)
+    };
     let example = example(&work, WorkCondition::Failing);
     let text = format!(
         "`{}` returns \"not found\" or client errors far more often on {}: {} % instead of {} %{}",
         work.name,
         join_limited(work.nodes.iter().map(|(node, _)| *node), 4),
-        percent(work.total(|node| errors(&node.recent)), work.total(|node| node.recent.finished())),
-        percent(
-            work.total(|node| errors(&node.baseline)),
-            work.total(|node| node.baseline.finished())
-        ),
+        percent(|report| &report.recent),
+        percent(|report| &report.baseline),
         example.map(describe_example).unwrap_or_default(),
     );
     let remedy = format!(

@@ -123,11 +123,8 @@ fn check_table_without_runner(
         let text = format!(
             "{node} cannot read the jobs table in `{location}`, which has no runner: {error}"
         );
-        return Some(notice(
-            FindingId::QueueUnreadable,
-            text,
-            "check the database's log and the role's grants",
-        ));
+        let remedy = "check the database's log and the role's grants";
+        return Some(notice(FindingId::QueueUnreadable, text, remedy));
     }
     let text = format!("the jobs table in `{location}` has jobs, but no runner in this cluster");
     let same_name_queue = reports.iter().find_map(|(node, report)| {
@@ -178,23 +175,17 @@ async fn check_queue(node: &Node, queue: &KnownQueue) -> Result<Vec<Finding>, St
 
     let due_counts = counts.iter().filter(|count| count.state == JobState::Due && !count.is_paused);
     let oldest = due_counts.max_by_key(|count| count.late_ms);
-    let oldest_due_message = oldest.map(|count| {
-        format!("a job of `{}` has been due for {}", count.method, age(count.late_ms / 1000))
-    });
-    if let Some((oldest, oldest_due_message)) = oldest
-        .filter(|count| count.late_ms / 1000 >= OVERDUE_SECONDS)
-        .zip(oldest_due_message.as_ref())
-    {
+    let describe = |due: &JobCount| {
+        format!("a job of `{}` has been due for {}", due.method, age(due.late_ms / 1000))
+    };
+    if let Some(oldest) = oldest.filter(|due| due.late_ms / 1000 >= OVERDUE_SECONDS) {
+        let text = format!("in queue `{name}`, {}", describe(oldest));
         let remedy = format!(
             "check with `nebula why {}` that a node serves the method; if one does, add runners or \
              raise their limits",
             oldest.method
         );
-        findings.push(problem(
-            FindingId::JobOverdue,
-            format!("in queue `{name}`, {oldest_due_message}"),
-            remedy,
-        ));
+        findings.push(problem(FindingId::JobOverdue, text, remedy));
     }
 
     let failing = counts.iter().filter(|count| count.failing > 0);
@@ -217,11 +208,8 @@ async fn check_queue(node: &Node, queue: &KnownQueue) -> Result<Vec<Finding>, St
         findings.push(notice(FindingId::JobsPaused, text, remedy));
     }
     if findings.is_empty() {
-        let oldest_due_message =
-            oldest_due_message.map(|message| format!("; {message}")).unwrap_or_default();
-        let text = format!(
-            "queue `{name}` can reach its database and has no failed jobs{oldest_due_message}"
-        );
+        let due = oldest.map(|oldest| format!("; {}", describe(oldest))).unwrap_or_default();
+        let text = format!("queue `{name}` can reach its database and has no failed jobs{due}");
         findings.push(passed("jobs", text));
     }
     Ok(findings)

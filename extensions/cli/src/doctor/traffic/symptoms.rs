@@ -92,11 +92,8 @@ pub(crate) fn check_links(snapshot: &ClusterSnapshot) -> Vec<Finding> {
             advertise_hint.unwrap_or_default()
         );
         let calls = |from: &str, to: &str| {
-            let to = snapshot
-                .responses
-                .iter()
-                .find(|response| response.name == to)
-                .map(|response| response.id);
+            let callee = snapshot.responses.iter().find(|response| response.name == to);
+            let to = callee.map(|callee| callee.id);
             all_edges.iter().any(|edge| edge.from == from && edge.calls.node_id == to)
         };
         let is_reverse =
@@ -140,13 +137,13 @@ pub(crate) fn check_signatures(snapshot: &ClusterSnapshot) -> Vec<Finding> {
 /// Reports methods that seem to be overloaded behind a timeout in the handler. The adaptive limit
 /// misses these, because an `Err` is a reply like any other.
 pub(crate) fn check_slow_errors(snapshot: &ClusterSnapshot) -> Vec<Finding> {
-    let times_out = |(_, method): &(&str, &MethodReport)| {
+    let times_out = |method: &MethodReport| {
         method.errors > method.calls / 2
             && method.running >= MIN_WAITING_CALLS
             && method.p50 >= MIN_HANDLER_TIMEOUT.max(method.p99 / 2)
     };
     let findings = served_methods(snapshot).into_iter().filter_map(|(name, mut nodes)| {
-        nodes.retain(times_out);
+        nodes.retain(|(_, method)| times_out(method));
         let p50 = micros(nodes.first()?.1.p50);
         let names = Vec::from_iter(nodes.iter().map(|(node, _)| node));
         let text = format!(

@@ -13,19 +13,21 @@ const MAX_PROMPT_DURATION: Duration = Duration::from_millis(100);
 /// The remedy if the handlers on all nodes of these edges finish promptly.
 pub(crate) fn network_remedy(snapshot: &ClusterSnapshot, edges: &[Edge<'_>]) -> Option<String> {
     let is_prompt = |edge: &Edge<'_>| {
+        let mut methods = served(snapshot, edge);
+        let Some(method) = methods.find(|method| method.method == edge.calls.method) else {
+            return false;
+        };
+
+        // A few slow or failed handlers cannot explain why most calls time out.
         let timeouts = edge.calls.failed.saturating_add(edge.calls.unanswered);
         let replies = edge.calls.calls.saturating_sub(edge.calls.failed);
-        served(snapshot, edge).find(|method| method.method == edge.calls.method).is_some_and(
-            |method| {
-                // A few slow or failed handlers cannot explain why most calls time out.
-                let duration =
-                    if timeouts > replies.max(method.calls / 2) { method.p50 } else { method.p99 };
-                method.calls > 0
-                    && method.failed <= timeouts / 10
-                    && duration.max(method.oldest) < MAX_PROMPT_DURATION
-            },
-        )
+        let do_most_time_out = timeouts > replies.max(method.calls / 2);
+        let duration = if do_most_time_out { method.p50 } else { method.p99 };
+        method.calls > 0
+            && method.failed <= timeouts / 10
+            && duration.max(method.oldest) < MAX_PROMPT_DURATION
     };
+
     let edge = edges.first().filter(|_| edges.iter().all(is_prompt))?;
     Some(format!(
         "the handler finishes promptly there, so check the network between these nodes, and \

@@ -77,10 +77,8 @@ pub(crate) fn check_work(
     }
 
     if is_healthy {
-        findings.push(passed(
-            "work",
-            "nothing is failing, stuck, falling behind or slower than before",
-        ));
+        let text = "nothing is failing, stuck, falling behind or slower than before";
+        findings.push(passed("work", text));
     }
     findings.sort_by_key(|finding| finding.check);
     findings
@@ -137,11 +135,8 @@ fn describe(
 
     let waited = all.longest(|report| report.oldest_waiting).as_secs();
     if waited > 0 {
-        text += &format!(
-            "; the backlog is {}, and has waited for up to {}",
-            all.backlog(),
-            age(waited)
-        );
+        let backlog = all.backlog();
+        text += &format!("; the backlog is {backlog}, and has waited for up to {}", age(waited));
     }
     let has_no_slots = condition == WorkCondition::Stuck && has_no_slots(&work, snapshot);
     if has_no_slots {

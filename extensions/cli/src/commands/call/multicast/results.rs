@@ -87,9 +87,22 @@ impl Results {
         }
     }
 
-    /// The result of the command. `is_quorum_reached` is `None` if every node has to succeed.
-    pub(super) fn result(&self, is_quorum_reached: Option<bool>) -> CommandResult {
-        self.counts.result(is_quorum_reached)
+    /// The result of a command for which every node has to succeed.
+    pub(super) fn require_all(&self) -> CommandResult {
+        if self.counts.succeeded == self.counts.total() { Ok(()) } else { Err(self.error()) }
+    }
+
+    /// The error of a command for which too few nodes have succeeded.
+    pub(super) fn error(&self) -> CommandError {
+        let counts = &self.counts;
+        let text =
+            format!("{} of {} succeeded", counts.succeeded, pluralize(counts.total(), "node"));
+        match counts {
+            OutcomeCounts { succeeded: 1.., .. } => CommandError::Partial(text),
+            OutcomeCounts { may_have_run: 1.., .. } => CommandError::MayHaveRun(text),
+            OutcomeCounts { application_errors: 1.., .. } => CommandError::Failed(text),
+            _ => CommandError::not_run_or_denied(text, counts.denied > 0),
+        }
     }
 
     pub(super) fn add_all(
@@ -197,17 +210,6 @@ impl OutcomeCounts {
 
     fn total(&self) -> usize {
         self.succeeded + self.application_errors + self.denied + self.not_run + self.may_have_run
-    }
-
-    fn result(&self, is_quorum_reached: Option<bool>) -> CommandResult {
-        let text = format!("{} of {} succeeded", self.succeeded, pluralize(self.total(), "node"));
-        match self {
-            _ if is_quorum_reached.unwrap_or(self.succeeded == self.total()) => Ok(()),
-            Self { succeeded: 1.., .. } => Err(CommandError::Partial(text)),
-            Self { may_have_run: 1.., .. } => Err(CommandError::MayHaveRun(text)),
-            Self { application_errors: 1.., .. } => Err(CommandError::Failed(text)),
-            _ => Err(CommandError::not_run_or_denied(text, self.denied > 0)),
-        }
     }
 }
 

@@ -109,7 +109,7 @@ impl<'a> Rollout<'a> {
         if is_interrupted {
             return Err(CommandError::MayHaveRun("interrupted; the method may have run".into()));
         }
-        collected.and(results.result(None))?;
+        collected.and(results.require_all())?;
         if !self.failed.is_empty() {
             let nodes = output::pluralize(self.failed.len(), "node");
             return Err(CommandError::Partial(format!("{nodes} failed the health check")));

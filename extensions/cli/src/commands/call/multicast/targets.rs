@@ -45,16 +45,15 @@ impl Targets {
     }
 
     pub(super) async fn leaves(request: &Request<'_>) -> Self {
-        let found = inspect::leaf_targets(&request).await;
+        let found = inspect::leaf_targets(request).await;
+        let why = found.why.map(|why| why.to_string());
         Self {
             are_leaves: true,
             nodes: found.nodes,
             missing: found.missing.into_iter().collect(),
             roster: ServiceRoster::default(),
             missing_hubs: found.missing_hubs,
-            why: found
-                .why
-                .map_or_else(|| "no matching leaf is online".into(), |why| why.to_string()),
+            why: why.unwrap_or_else(|| "no matching leaf is online".into()),
         }
     }
 

@@ -63,12 +63,19 @@ pub(super) fn warn_if_not_served(node: &Node, method: &str) {
     }
 }
 
-pub(super) async fn set_paused(
+#[derive(Clone, Copy, Eq, PartialEq)]
+pub(super) enum MethodState {
+    Running,
+    Paused,
+}
+
+pub(super) async fn set_state(
     runners: &JobAdminClient,
     method: &str,
-    is_paused: bool,
+    state: MethodState,
     output: Output,
 ) -> CommandResult {
+    let is_paused = state == MethodState::Paused;
     let has_changed =
         runners.set_paused(method.to_owned(), is_paused).await.map_err(change_error)?;
     let state = match (is_paused, has_changed) {
@@ -78,10 +85,9 @@ pub(super) async fn set_paused(
         (false, false) => "was not paused",
     };
     match output {
-        Output::Json => output::json(
-            &json!({ "method": method, "paused": is_paused, "changed": has_changed }),
-            output,
-        ),
+        Output::Json => {
+            output::json(&json!({ "method": method, "paused": is_paused, "changed": has_changed }))
+        }
         Output::Table => output::text(&format!("{method} {state}")),
     }
 }
@@ -105,11 +111,9 @@ pub(super) async fn run(
     if is_interactive && selection.needs_confirmation(change) {
         let ids = preview(runners, change, selection).await?;
         if !ids.is_empty() {
-            confirm(
-                &format!("{verb} {} ({})?", pluralize(ids.len(), "job"), format_ids(&ids)),
-                "no jobs were changed",
-            )
-            .await?;
+            let question =
+                format!("{verb} {} ({})?", pluralize(ids.len(), "job"), format_ids(&ids));
+            confirm(&question, "no jobs were changed").await?;
         }
         confirmed = Some(ids);
     }
@@ -121,7 +125,7 @@ pub(super) async fn run(
         change_ids(runners, change, &selection.ids, &mut changed).await
     };
     match output {
-        Output::Json => output::json(&json!({ json_key: changed }), output)?,
+        Output::Json => output::json(&json!({ json_key: changed }))?,
         Output::Table => {
             output::line(&format!("{} {participle}", pluralize(changed.len(), "job")))?
         }
@@ -142,14 +146,15 @@ impl Selection {
 
 async fn dry_run(
     runners: &JobAdminClient,
-    operation @ Operation { change, participle, json_key, .. }: Operation,
+    operation: Operation,
     selection: &Selection,
     output: Output,
 ) -> CommandResult {
+    let Operation { change, participle, json_key, .. } = operation;
     let ids = preview(runners, change, selection).await?;
     let summary = format!("{} would be {participle}", pluralize(ids.len(), "job"));
     match output {
-        Output::Json => output::json(&json!({ json_key: ids, "dry_run": true }), output)?,
+        Output::Json => output::json(&json!({ json_key: ids, "dry_run": true }))?,
         Output::Table if ids.is_empty() => output::line(&summary)?,
         Output::Table => output::line(&format!("{summary}: {}", format_ids(&ids)))?,
     }
@@ -171,9 +176,8 @@ async fn preview(
     let mut ids = Vec::new();
     for id in BTreeSet::from_iter(&selection.ids) {
         let details = runners.show(*id).await.map_err(query_error)?;
-        ids.extend(
-            details.iter().map(|details| &details.job).filter(is_affected).map(|job| job.id),
-        );
+        let job = details.as_ref().map(|details| &details.job);
+        ids.extend(job.filter(is_affected).map(|job| job.id));
     }
     let mut cursor = selection.ids.is_empty().then_some(0);
     while let Some(jobs) = next_page(runners, &selection.filter, &mut cursor).await? {
@@ -228,7 +232,7 @@ async fn change_matching(
 
 /// Fails if a `requested` job is missing from `changed`, which must be sorted.
 fn check_all_changed(
-    Operation { change, verb, .. }: Operation,
+    operation: Operation,
     requested: &[JobId],
     changed: &[JobId],
 ) -> CommandResult {
@@ -237,6 +241,8 @@ fn check_all_changed(
     if skipped.is_empty() {
         return Ok(());
     }
+
+    let Operation { change, verb, .. } = operation;
     let reason = if change == Change::Cancel { "failed, between runs" } else { "running" };
     Err(CommandError::Failed(format!(
         "cannot {verb} {} ({reason} or not found): {}",

@@ -12,7 +12,7 @@ use nebula_jobs::admin::{
 };
 use serde_json::json;
 
-use self::change::{CANCEL, DELETE, HOLD, RETRY};
+use self::change::{CANCEL, DELETE, HOLD, MethodState, RETRY};
 use crate::cli::jobs::{JobsAction, JobsCommand};
 use crate::error::{CommandError, CommandResult, not_run, usage};
 use crate::output::{self, Output, age, join_limited};
@@ -57,9 +57,11 @@ pub(crate) async fn jobs(node: &Node, command: &JobsCommand, output: Output) -> 
         JobsAction::Cancel(jobs) => change::run(&runners, CANCEL, jobs, output).await,
         JobsAction::Pause(name) => {
             change::warn_if_not_served(node, &name.method);
-            change::set_paused(&runners, &name.method, true, output).await
+            change::set_state(&runners, &name.method, MethodState::Paused, output).await
         }
-        JobsAction::Resume(name) => change::set_paused(&runners, &name.method, false, output).await,
+        JobsAction::Resume(name) => {
+            change::set_state(&runners, &name.method, MethodState::Running, output).await
+        }
         JobsAction::Migration { .. } => print_migration(command),
     }
 }
@@ -103,7 +105,7 @@ async fn counts(node: &Node, queues: &[KnownQueue], output: Output) -> CommandRe
             json!({ "queue": queue.name, "runners": queue.runners, "paused": paused,
                 "counts": counts.as_ref().ok(), "error": counts.as_ref().err() })
         });
-        output::json(&values.collect(), output)?;
+        output::json(&values.collect())?;
     } else {
         for ((queue, counts), paused) in all().zip(&paused) {
             output::text(&format!("{}, run by {}", queue.name, join_limited(&queue.runners, 5)))?;
@@ -148,7 +150,7 @@ fn format_due_time(job: &Job) -> String {
 
 fn list(jobs: &[Job], limit: u32, output: Output) -> CommandResult {
     let last = match (output, jobs.last()) {
-        (Output::Json, _) => return output::json(&json!(jobs), output),
+        (Output::Json, _) => return output::json(&json!(jobs)),
         (Output::Table, None) => return output::line("no jobs"),
         (Output::Table, Some(last)) => last.id,
     };
@@ -184,7 +186,7 @@ fn show(details: &JobDetails, blocker: Option<&Job>, output: Output) -> CommandR
     if output == Output::Json {
         let mut value = json!(details);
         value["blocked_by"] = json!(blocker.map(|job| job.id));
-        return output::json(&value, output);
+        return output::json(&value);
     }
     let JobDetails { job, arguments, headers, trace, log, .. } = details;
     let period = job.period_ms.map(|period| Duration::from_millis(period.unsigned_abs()));
