@@ -71,6 +71,7 @@ fn parse(bytes: &[u8]) -> Result<Vec<String>, String> {
             names.push(name);
         }
     }
+
     if names.is_empty() {
         return Err("the file has no names".to_owned());
     }

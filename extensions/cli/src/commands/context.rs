@@ -113,6 +113,7 @@ fn list(contexts: &ContextDir, output: Output) -> CommandResult {
         values.push(value);
         rows.push(vec![name, yes_or_blank(is_current), realm, secret, join_limited(&seeds, 8)]);
     }
+
     match output {
         Output::Json => output::json(&values.into()),
         Output::Table => {

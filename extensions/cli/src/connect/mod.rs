@@ -78,11 +78,13 @@ async fn wait_for_cluster(
             .discard("commands show missing data");
         return Ok(node);
     }
+
     let tried = node.membership().joining().borrow().tried.clone();
     let attempts = tried.iter().map(|attempt| format!("{}: {}", attempt.target, attempt.outcome));
     let mut incidents = node.incidents().list().into_iter();
     let proxy = incidents.find(|incident| incident.kind == IncidentKind::ProxyFailed);
     node.shutdown().await.discard("a hidden node has nothing to hand over");
+
     let mut text = format!("cannot find a node of realm `{}`", target.realm);
     if !tried.is_empty() {
         text += &format!(" ({})", join_limited(attempts, 3));
@@ -182,9 +184,11 @@ pub(crate) async fn default_listen_address(target: &TargetCluster) -> Option<Soc
     if !target.has_seeds() && !local_realms(None).contains(&target.realm) {
         return Some(wildcard);
     }
+
     let Ok(node) = connect_with(&target, builder(&target, "nebula-cli")).await else {
         return Some(wildcard);
     };
+
     let is_remote = |addr: Option<SocketAddr>| addr.is_none_or(|addr| !addr.ip().is_loopback());
     let other_nodes = remote_nodes(&node);
     let is_local =

@@ -54,6 +54,7 @@ pub(crate) fn find() -> Vec<NodeProcess> {
     let net_namespace = |process: &Path| fs::read_link(process.join("ns/net")).ok();
     let cli_namespace = net_namespace(Path::new("/proc/self"));
     let lock_holders = lock_holders();
+
     let mut from_address_files = Vec::new();
     let mut configured = Vec::new();
     for entry in fs::read_dir("/proc").into_iter().flatten().flatten() {
@@ -63,6 +64,7 @@ pub(crate) fn find() -> Vec<NodeProcess> {
         if !is_other_process || net_namespace(&process) != cli_namespace {
             continue;
         }
+
         let Some(variables) = variables(&process) else { continue };
         let node = |(realm, addr): (String, SocketAddr)| {
             let cookie = variables.get(COOKIE_VARIABLE).cloned();
@@ -79,6 +81,7 @@ pub(crate) fn find() -> Vec<NodeProcess> {
         configured
             .extend(configured_node(&variables).filter(|_| runtime_dir.is_none()).and_then(node));
     }
+
     // Environment variables alone do not prove that a node is running.
     match (from_address_files.is_empty(), from_env()) {
         (false, _) => from_address_files,

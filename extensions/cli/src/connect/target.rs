@@ -10,7 +10,7 @@ use nebula::extend::settings::local_realms;
 use super::ClusterOptions;
 use super::certs::CliCertificate;
 use super::context::{Context, ContextDir};
-use super::processes::NodeProcess;
+use super::processes::{self, NodeProcess};
 use crate::error::{CommandError, not_run};
 use crate::files;
 use crate::output::join_limited;
@@ -58,6 +58,7 @@ impl TargetCluster {
         if let Some(name) = &options.context {
             return base.with_context(name.clone(), ContextDir::open()?.read(name)?, options);
         }
+
         let requested =
             options.realm.clone().or_else(|| Some(base.certs.as_ref()?.id.realm.clone()));
         let matches_realm =
@@ -66,9 +67,10 @@ impl TargetCluster {
             Some(realm) => Self { realm, is_realm_known: true, ..base },
             None => base,
         };
+
         if base.has_seeds() {
             // In a container, the CLI shares the node's environment variables.
-            let env_node = super::processes::from_env()
+            let env_node = processes::from_env()
                 .filter(|env_node| matches_realm(&env_node.realm) && options.seeds.is_empty());
             return base.with_local_nodes(env_node.as_slice());
         }
@@ -77,10 +79,11 @@ impl TargetCluster {
         {
             return base.with_context(name, context, options);
         }
+
         let mut local = local_realms(None);
         local.retain(|realm| matches_realm(realm));
         // Containers may share a runtime directory, so the realm in the environment comes first.
-        let env_node = super::processes::from_env()
+        let env_node = processes::from_env()
             .filter(|node| node.realm != DEFAULT_REALM && matches_realm(&node.realm));
         if let Some(node) = env_node.filter(|_| !local.is_empty()) {
             local.retain(|realm| *realm == node.realm);
@@ -88,7 +91,8 @@ impl TargetCluster {
                 return base.with_local_nodes(&[node]);
             }
         }
-        let mut node_processes = super::processes::find();
+
+        let mut node_processes = processes::find();
         if let Some(realm) = single_realm(local)? {
             // A node may read its cluster secret from a variable that this shell lacks.
             let node =
@@ -101,6 +105,7 @@ impl TargetCluster {
             let target = Self { realm, cookie, is_realm_known: true, ..base };
             return target.with_fallback_certs(node.and_then(|node| node.certs));
         }
+
         node_processes.retain(|node| matches_realm(&node.realm));
         single_realm(node_processes.iter().map(|node| node.realm.clone()))?;
         base.with_local_nodes(&node_processes)

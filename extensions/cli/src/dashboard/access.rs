@@ -86,6 +86,7 @@ pub(super) async fn check(
         return (StatusCode::SEE_OTHER, [(LOCATION, "/".to_owned()), (SET_COOKIE, cookie)])
             .into_response();
     }
+
     let cookies =
         request.headers().get_all(COOKIE).iter().filter_map(|cookies| cookies.to_str().ok());
     let name = access.cookie_name();

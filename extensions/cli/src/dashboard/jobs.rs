@@ -29,6 +29,7 @@ async fn queue_json(node: &Node, queue: KnownQueue) -> Value {
         let failed = queue.client(node)?.list(filter).await.map_err(|error| error.to_string())?;
         Ok::<_, String>((counts, failed))
     };
+
     let response = query.await;
     let (counts, failed) = response.as_ref().ok().map(|(counts, failed)| (counts, failed)).unzip();
     json!({ "queue": queue.name, "runners": queue.runners, "counts": counts, "failed": failed,

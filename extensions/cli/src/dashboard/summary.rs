@@ -63,6 +63,7 @@ pub(super) fn cluster_json(
     if let Some(headline) = verdict["headline"].as_str().filter(|_| !has_jobs) {
         verdict["headline"] = format!("{headline}; jobs are not checked yet").into();
     }
+
     let locks = match &snapshot.locks {
         Ok(locks) => locks
             .iter()
@@ -102,6 +103,7 @@ pub(super) async fn service_json(node: &Node, name: &str, snapshot: &ClusterSnap
     let mut instances = instance_rows(&reports);
     instances.retain(|instance| instance.service == name);
     let incidents = snapshot.incidents.iter().filter(|incident| incident.is_about(name));
+
     // Without a provider, `describe` would wait for one.
     let description = if node.cluster().instances(name).is_empty() {
         None

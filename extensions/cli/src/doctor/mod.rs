@@ -144,6 +144,7 @@ fn run_checks(snapshot: &ClusterSnapshot) -> Vec<Finding> {
         traffic::calls::check_calls(snapshot),
         traffic::changes::check_changes(snapshot),
     ];
+
     let mut findings = checks.concat();
     limit_to_evidence(&mut findings, snapshot);
     findings

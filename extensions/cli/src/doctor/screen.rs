@@ -96,6 +96,7 @@ impl Screen {
                 _ => self.cause(cause),
             }
         }
+
         match self.brevity {
             Brevity::Verbose | Brevity::Folded => {
                 self.lines.extend(with_remedies(&verdict.ignored, ""));
@@ -121,6 +122,7 @@ impl Screen {
             }
             return self.count(consequences.iter().skip(MAX_CONSEQUENCES).collect(), NESTED);
         }
+
         self.lines.extend(with_remedies(roots, ""));
         if self.brevity == Brevity::Verbose {
             self.lines.extend(with_remedies(consequences, NESTED));

@@ -43,6 +43,7 @@ fn service_margins(snapshot: &ClusterSnapshot) -> Vec<(&str, i64)> {
     let failing =
         failing.filter_map(|edge| Some((&*edge.calls.service, edge.calls.node.as_deref()?)));
     let failing = BTreeSet::from_iter(failing);
+
     let mut services = BTreeMap::<&str, (BTreeSet<&str>, _)>::new();
     for row in &snapshot.services {
         if row.state != ServiceHealth::NoNode || row.is_unexpectedly_down {
@@ -55,6 +56,7 @@ fn service_margins(snapshot: &ClusterSnapshot) -> Vec<(&str, i64)> {
             providers.extend(row.nodes.iter().map(String::as_str));
         }
     }
+
     let margins = services.into_iter().map(|(service, (providers, quorum))| {
         let standbys =
             instances.iter().filter(|row| row.service == service && row.state == "stands by");

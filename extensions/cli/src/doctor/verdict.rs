@@ -127,6 +127,7 @@ fn group_by_cause(findings: &[Finding], dependencies: &Dependencies) -> Vec<Caus
             |effect: &usize| dependencies.explains(&cause.subject, &findings[*effect].subject);
         Vec::from_iter(candidates.filter(is_explained))
     }));
+
     // A cause explains more than any of its consequences, so it claims them before their turn.
     let mut by_reach = Vec::from_iter((0..findings.len()).map(|root| reachable(root, &direct)));
     by_reach.sort_by_key(|reach| Reverse(reach.len()));
@@ -137,6 +138,7 @@ fn group_by_cause(findings: &[Finding], dependencies: &Dependencies) -> Vec<Caus
         if owners[root].is_some() {
             continue;
         }
+
         let mut shared = reach.iter().filter_map(|index| owners[*index]);
         let sibling = shared.find(|owner: &usize| causes[*owner].roots[0].id == findings[root].id);
         let owner = sibling.unwrap_or_else(|| {
@@ -144,6 +146,7 @@ fn group_by_cause(findings: &[Finding], dependencies: &Dependencies) -> Vec<Caus
             causes.len() - 1
         });
         let Cause { roots, consequences } = &mut causes[owner];
+
         for index in reach {
             if owners[index].is_none() {
                 owners[index] = Some(owner);

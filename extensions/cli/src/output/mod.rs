@@ -205,8 +205,10 @@ pub(crate) fn render_table(
             }
         }))
     };
+
     let headings_row = headings.iter().map(|heading| (*heading).to_owned()).collect();
     let rows: Vec<_> = [headings_row].into_iter().chain(rows).map(safe).collect();
+
     let widest = |index: usize| {
         rows.iter().filter_map(|row| row.get(index)).map(|cell| display_width(cell)).max()
     };
@@ -214,14 +216,17 @@ pub(crate) fn render_table(
     let table_width = |columns: &[(usize, usize)], max: usize| {
         columns.iter().map(|(_, width)| (*width).min(max) + COLUMN_GAP).sum::<usize>() - COLUMN_GAP
     };
+
     for heading in optional {
         if table_width(&columns, NARROW_COLUMN_WIDTH) > width {
             columns.retain(|(index, _)| headings[*index] != *heading);
         }
     }
+
     let fits_width = |max: &usize| table_width(&columns, *max) <= width;
     let max =
         (MIN_COLUMN_WIDTH..=MAX_LAST_CELL_CHARS).rev().find(fits_width).unwrap_or(MIN_COLUMN_WIDTH);
+
     let mut lines = Vec::new();
     for row in &rows {
         let mut line = String::new();
@@ -232,6 +237,8 @@ pub(crate) fn render_table(
                 line += &format!("{cell}{}", " ".repeat(width + COLUMN_GAP - display_width(&cell)));
                 continue;
             }
+
+            // Only the last column wraps.
             let indent = " ".repeat(display_width(&line));
             for (number, part) in wrap(cell, width).into_iter().enumerate() {
                 if number > 0 {

@@ -36,6 +36,7 @@ pub(crate) fn lines(service: &ServiceDescription) -> Vec<String> {
             lines.push(line);
         }
     }
+
     if !lines.is_empty() {
         lines.insert(0, "\nTypes in JSON".to_owned());
     }
@@ -62,6 +63,7 @@ fn render(definitions: &SchemaDefinitions, schema: &Value, depth: usize) -> Stri
     if depth > MAX_DEPTH {
         return "…".to_owned();
     }
+
     let render_nested = |schema| render(definitions, schema, depth + 1);
     if let Some(name) = schema["$ref"].as_str().and_then(|target| target.rsplit('/').next()) {
         // Inline only within the enum, so that mutually recursive wrappers are not expanded
@@ -80,6 +82,7 @@ fn render(definitions: &SchemaDefinitions, schema: &Value, depth: usize) -> Stri
     if let Some(tag) = schema.get("const") {
         return literal(tag);
     }
+
     match (schema["type"].as_str(), schema["format"].as_str()) {
         (Some("object"), _) => format!("{{ {} }}", fields(definitions, schema, depth).join(", ")),
         (Some("array"), _) => match (schema["prefixItems"].as_array(), schema["maxItems"].as_u64())

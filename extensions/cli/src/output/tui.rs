@@ -34,6 +34,7 @@ async fn event_loop(
     let reader = tokio::task::spawn_blocking(move || read_events(&sender));
     let mut ticks = interval(REDRAW_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
     let mut key = None;
     loop {
         terminal.draw(|frame| draw(frame, key.take()))?;
@@ -54,6 +55,7 @@ async fn event_loop(
             },
         }
     }
+
     drop(events);
     reader.await.discard("only restores the terminal");
     Ok(())

@@ -125,6 +125,7 @@ pub(crate) fn graph_rows(reports: &[NamedReport<'_>]) -> Vec<GraphRow> {
             || (*errors > 0 || *failed > 0) && failing.contains(&edge.method());
         row.methods.insert(method.clone());
     }
+
     // A multicast call can fail although none of its requests does, or without sending any.
     for (node, report) in reports {
         let multicasts = report.work.iter().filter(|work| work.kind == WorkKind::Multicast);
@@ -140,6 +141,7 @@ pub(crate) fn graph_rows(reports: &[NamedReport<'_>]) -> Vec<GraphRow> {
             }
         }
     }
+
     let mut rows: Vec<_> = rows.into_values().collect();
     rows.sort_by(|a, b| {
         b.is_failing.cmp(&a.is_failing).then(b.per_second.total_cmp(&a.per_second))

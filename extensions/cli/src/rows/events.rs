@@ -28,6 +28,7 @@ pub(crate) fn event_rows(
             row.publishers.push((*publisher).to_owned());
         }
     }
+
     for service in node.cluster().services() {
         let Some(name) = service.strip_prefix("event:") else { continue };
         // A queue group appends its name after an `@`.

@@ -147,6 +147,7 @@ impl NodeRow {
             tcp_links: runtime.tcp_links,
             unix_links: runtime.unix_links,
         });
+
         let is_voter = node.services().any(|name| name == nebula::extend::locks::SERVICE);
         let services = node.services().filter(|name| !is_internal_service(name));
         Self {

@@ -88,12 +88,14 @@ pub(crate) fn waterfall(replies: &[(String, WorkSamples)], now: SystemTime) -> V
         BTreeMap::from_iter(replies.iter().flat_map(|(_, reply)| reply.links.iter().copied()));
     let ids = samples.iter().map(|(_, sample)| sample.span_id).enumerate();
     let spans = BTreeMap::from_iter(ids.filter_map(|(index, id)| Some((id?, index))));
+
     let mut children = BTreeMap::<_, Vec<_>>::new();
     for (index, (_, sample)) in samples.iter().enumerate() {
         let ancestors = std::iter::successors(sample.parent_id, |id| links.get(id).copied());
         let parent = ancestors.take(MAX_LINKS).find_map(|id| spans.get(&id).copied());
         children.entry(parent).or_default().push(index);
     }
+
     let mut rows = Vec::new();
     // The roots come first. Only a cycle leaves other entries behind.
     while let Some((_, roots)) = children.pop_first() {

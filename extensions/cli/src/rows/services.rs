@@ -262,6 +262,7 @@ fn collect_stats<'r>(
             nodes.push(node.to_owned());
         }
     };
+
     for (node, report) in reports {
         let seconds = report.window.as_secs_f64().max(1.0);
         for method in &report.methods {
@@ -269,6 +270,7 @@ fn collect_stats<'r>(
             servers.calls += method.calls as f64 / seconds;
             servers.failed += method.failed as f64 / seconds;
         }
+
         for incident in report.incidents.iter() {
             if let Some((service, _)) = incident.subject.rsplit_once('.')
                 && incident.kind == IncidentKind::Overloaded
@@ -277,12 +279,14 @@ fn collect_stats<'r>(
                 add_once(&mut by_service.entry(service).or_default().overloaded, node);
             }
         }
+
         for failed in &report.failed_calls {
             if failed.cause == "no_provider" && failed.age <= FAILURE_WINDOW {
                 add_once(&mut by_service.entry(&failed.service).or_default().failing_callers, node);
             }
         }
     }
+
     for work in work {
         let Some((service, _)) = work.name.rsplit_once('.') else { continue };
         let is_failing_multicast = work.kind == WorkKind::Multicast && work.is_failing();
@@ -297,11 +301,13 @@ fn collect_stats<'r>(
             stats.work.failed += row.failed_per_second;
         }
     }
+
     for edge in edges(reports) {
         let callers = &mut by_service.entry(&edge.calls.service).or_default().callers;
         callers.calls += edge.rate(edge.calls.calls);
         callers.failed += edge.rate(edge.calls.failed);
     }
+
     for (node, service) in instances(reports) {
         by_service.entry(&service.name).or_default().instances.push((node, service));
     }
@@ -320,6 +326,7 @@ fn unserved_row(name: &str, stats: &ServiceStats<'_>) -> Option<ServiceRow> {
     if stats.instances.iter().any(|(_, instance)| instance.takes_calls) {
         return None;
     }
+
     let mut reasons = Vec::new();
     let mut departed: Vec<_> =
         stats.departed.iter().filter(|departed| !departed.is_forgotten).collect();
@@ -334,6 +341,7 @@ fn unserved_row(name: &str, stats: &ServiceStats<'_>) -> Option<ServiceRow> {
         };
         format!("{} {verb} {} ago", departed.name, age(departed.ago.as_secs()))
     }));
+
     let mut causes =
         BTreeSet::from_iter(departed.iter().map(|departed| ServiceCause::from_departure(departed)));
     let mut by_state = BTreeMap::<&str, Vec<String>>::new();
@@ -341,6 +349,7 @@ fn unserved_row(name: &str, stats: &ServiceStats<'_>) -> Option<ServiceRow> {
         causes.insert(ServiceCause::from_instance(instance));
         by_state.entry(&instance.state).or_default().push((*node).to_owned());
     }
+
     reasons.extend(by_state.iter().map(|(state, nodes)| {
         let state = if *state == "stands by" { "on standby" } else { state };
         format!("{state} on {}", join_limited(nodes, 4))
@@ -349,6 +358,7 @@ fn unserved_row(name: &str, stats: &ServiceStats<'_>) -> Option<ServiceRow> {
         causes.insert(ServiceCause::CallsFail);
         reasons.push(format!("calls from {} fail", join_limited(&stats.failing_callers, 4)));
     }
+
     let unintended_causes = [ServiceCause::Standby, ServiceCause::Failed, ServiceCause::NotReady];
     let is_past_grace_period =
         stats.instances.iter().all(|(_, instance)| instance.since >= FAILOVER_GRACE_PERIOD);

@@ -109,10 +109,12 @@ pub(crate) async fn leaf_methods(node: &Node, service: &str) -> Option<Vec<Strin
     {
         return None;
     }
+
     let mut members = remote_nodes(node);
     if members.iter().any(|member| member.services().any(|name| name == service)) {
         return None;
     }
+
     members.retain(|member| member.connected());
     let (responses, history) = tokio::join!(query(node, members), node.cluster().history());
     let reports = reports(&responses);

@@ -43,6 +43,7 @@ pub(crate) async fn call(
         let advice = "hubs do not know the offline leaves, so `--quorum majority` needs `--among` or `--among-file`";
         return Err(not_run(advice));
     }
+
     let mut targets = if is_for_leaves {
         Targets::leaves(&request).await
     } else {
@@ -62,6 +63,7 @@ pub(crate) async fn call(
             not_run(format!("{text}; the method did not run, because of `--require-all`"))
         })?;
     }
+
     let positions = BTreeMap::from_iter(
         command.among().iter().enumerate().rev().map(|(index, name)| (&**name, index)),
     );
@@ -71,6 +73,7 @@ pub(crate) async fn call(
         dry_run(&targets, options, output)?;
         return completeness.map_err(CommandError::Partial);
     }
+
     let planned = if command.among().is_empty() {
         Vec::from_iter(nodes.iter().map(|node| node.name.to_string()))
     } else {
@@ -89,6 +92,7 @@ pub(crate) async fn call(
     if options.first || options.quorum.is_some() || command.method.service.contains('@') {
         return Ok(());
     }
+
     // A node may have been lost between the check and the call.
     let lost = planned.into_iter().filter(|name| !results.names.contains(name));
     report_missing(&lost.collect(), targets.max_names(), options).map_err(CommandError::Partial)

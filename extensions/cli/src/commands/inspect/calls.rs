@@ -64,6 +64,7 @@ pub(crate) async fn node_details(node: &Node, name: &str, output: Output) -> Com
         let known_names = join_limited(other_rows.iter().map(|row| &row.name), 12);
         return Err(not_run(format!("no node is named {name}; known nodes: {known_names}")));
     }
+
     for row in rows {
         let response = responses.iter().find(|response| response.id.to_string() == row.id);
         let reports =
@@ -81,6 +82,7 @@ pub(crate) async fn node_details(node: &Node, name: &str, output: Output) -> Com
             output::json(&details)?;
             continue;
         }
+
         print_summary(&row)?;
         match error {
             Some(error) => output::text(&format!("no response: {error}"))?,

@@ -48,6 +48,7 @@ pub(crate) async fn nodes(node: &Node, scope: ListScope, output: Output) -> Comm
     if output == Output::Json {
         return output::json(&json!(nodes));
     }
+
     let mut headings = vec![
         "NODE", "STATE", "ADDRESS", "MACHINE", "TAGS", "CPU", "MEMORY", "CALLS/S", "FAILED/S",
         "QUEUED", "P99", "UP", "VERSION", "ERRORS/S", "RUNNING",
@@ -58,6 +59,7 @@ pub(crate) async fn nodes(node: &Node, scope: ListScope, output: Output) -> Comm
     ];
     headings.extend(nodes.iter().any(|node| node.links_text().is_some()).then_some("LINKS"));
     headings.extend(nodes.iter().any(|node| !node.gauges.is_empty()).then_some("GAUGES"));
+
     let cells = |node: &NodeRow| headings.iter().map(|heading| node.cell(heading)).collect();
     output::table(&headings, &optional, nodes.iter().map(cells))?;
     let departed = nodes.iter().filter(|node| !node.is_live() && !node.services.is_empty());
@@ -67,6 +69,7 @@ pub(crate) async fn nodes(node: &Node, scope: ListScope, output: Output) -> Comm
     if left.is_empty() {
         return Ok(());
     }
+
     left.sort_by_key(|node| node.gone_seconds);
     let names = left.iter().map(|node| format!("{} {}", node.name, node.state_text()));
     output::text(&format!("{} (`--all` lists them)", join_limited(names, 2)))
@@ -80,9 +83,11 @@ pub(crate) async fn services(node: &Node, scope: ListScope, output: Output) -> C
         ListScope::LiveAndLost => !row.is_retired,
         ListScope::All => true,
     });
+
     if output == Output::Json {
         return output::json(&json!(services));
     }
+
     let has_quorums = services.iter().any(|row| row.quorum.is_some());
     let rows = services.into_iter().map(|row| {
         let nodes = match (join_limited(&row.nodes, 8), row.problem) {
@@ -95,6 +100,7 @@ pub(crate) async fn services(node: &Node, scope: ListScope, output: Output) -> C
         cells.extend(has_quorums.then_some(quorum));
         cells
     });
+
     let mut headings = vec!["SERVICE", "VERSION", "METHODS", "NODES"];
     headings.extend(has_quorums.then_some("QUORUM"));
     output::table(&headings, &["METHODS", "VERSION"], rows)
@@ -117,6 +123,7 @@ pub(crate) async fn history(
     });
     incidents.reverse();
     note_missing_reports(&responses);
+
     if output == Output::Json {
         return output::json(&json!(incidents));
     }
@@ -124,6 +131,7 @@ pub(crate) async fn history(
         let subject = subject.map(|name| format!(" for a node or service named {name}"));
         return output::text(&format!("no incidents{}", subject.unwrap_or_default()));
     }
+
     let rows = incidents.into_iter().map(|incident| {
         let duration = match incident.first_ms.saturating_sub(incident.last_ms) / 1000 {
             0 => String::new(),

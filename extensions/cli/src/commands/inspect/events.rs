@@ -81,6 +81,7 @@ async fn print_events(node: &Node, name: &str, key: Option<&str>, output: Output
     if !is_published(node, name).await {
         eprintln!("nebula: no node has published `{}` yet; waiting", output::escaped(name));
     }
+
     while output::is_open()
         && let Some(event) = events.try_next().await.map_err(|error| request_error(&error))?
     {

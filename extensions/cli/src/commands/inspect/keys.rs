@@ -29,13 +29,16 @@ pub(crate) async fn keys(node: &Node, command: &KeysCommand, output: Output) -> 
              cluster {clusters}"
         )));
     }
+
     require_admin(node, "objects")?;
+
     let query = |instance: nebula::nodes::ServiceInstance| async move {
         let report = node.cluster().objects(instance.node, service, key.as_deref(), *limit).await;
         (instance.node_name, report)
     };
     let mut responses =
         stream::iter(node.cluster().instances(service)).map(query).buffered(MAX_CONCURRENT_QUERIES);
+
     let mut nodes = Vec::new();
     let mut actors = Vec::new();
     let mut unresponsive = Vec::new();
@@ -56,9 +59,11 @@ pub(crate) async fn keys(node: &Node, command: &KeysCommand, output: Output) -> 
             }
         }
     }
+
     if let Some(denial) = denial.filter(|_| nodes.is_empty()) {
         return Err(request_error(&denial));
     }
+
     sort_actors(&mut actors, *limit as usize);
     if output == Output::Json {
         let row =
@@ -66,6 +71,7 @@ pub(crate) async fn keys(node: &Node, command: &KeysCommand, output: Output) -> 
         let nodes: Vec<_> = nodes.into_iter().map(row).collect();
         return output::json(&json!({ "nodes": nodes, "objects": actors, "silent": unresponsive }));
     }
+
     if !actors.is_empty() {
         let rows = actors.into_iter().map(|row| {
             let calls = format!("{:.1}", row.per_second);
@@ -76,6 +82,7 @@ pub(crate) async fn keys(node: &Node, command: &KeysCommand, output: Output) -> 
     } else if let Some(key) = key {
         output::text(&format!("no responding node has an actor with key `{key}`"))?;
     }
+
     let count = nodes.iter().fold(0, |sum: u64, (_, count, _)| sum.saturating_add(*count));
     let count = pluralize(usize::try_from(count).unwrap_or(usize::MAX), "actor");
     output::text(&format!("{count} on {}", pluralize(nodes.len(), "node")))

@@ -37,6 +37,7 @@ fn print_table(mut rows: Vec<LeafRow>, limit: usize) -> CommandResult {
     if rows.is_empty() {
         return output::line("no matching leaf is listed");
     }
+
     rows.sort_by_key(|leaf| leaf.round_trip_us.is_some());
     let cells = |leaf: &LeafRow| {
         let services = leaf
@@ -53,11 +54,13 @@ fn print_table(mut rows: Vec<LeafRow>, limit: usize) -> CommandResult {
             join_limited(services, 8),
         ]
     };
+
     let headings = ["LEAF", "STATE", "HUB", "ATTACHED", "RTT", "TAGS", "SERVICES"];
     output::table(&headings, &["RTT", "ATTACHED", "TAGS"], rows.iter().take(limit).map(cells))?;
     if let more @ 1.. = rows.len().saturating_sub(limit) {
         output::line(&format!("and {more} more (`--all` lists them, and `--on` filters)"))?;
     }
+
     let mut per_hub = BTreeMap::<&str, usize>::new();
     rows.iter().for_each(|leaf| *per_hub.entry(&leaf.hub).or_default() += 1);
     let per_hub = Vec::from_iter(per_hub.iter().map(|(hub, count)| format!("{count} on {hub}")));

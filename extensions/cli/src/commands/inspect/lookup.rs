@@ -14,6 +14,7 @@ pub(crate) async fn lookup(node: &Node, key: &str, output: Output) -> CommandRes
     })?;
     let mut providers = found.to_vec();
     providers.sort_by(|a, b| output::natural_order(&a.name, &b.name));
+
     if output == Output::Json {
         let answer = json!({
             "providers": Vec::from_iter(providers.iter().map(to_json)),

@@ -76,12 +76,14 @@ fn render_list(routes: &Routes) -> Vec<String> {
         let group = (&*route.service, columns(RouteCell::serves), columns(is_broken));
         groups.entry(group).or_default().push(truncate(&route.method, 40));
     }
+
     let names = |columns: &[usize]| -> Vec<String> {
         let nodes = columns.iter().filter_map(|index| routes.nodes().get(*index));
         nodes.map(|node| truncate(&node.name, 40)).collect()
     };
     let methods = routes.methods().len();
     let nodes = routes.nodes().len();
+
     let mut lines = vec![format!("{methods} methods on {nodes} nodes"), String::new()];
     for ((service, serving, broken), methods) in &groups {
         let count = serving.len();
@@ -91,6 +93,7 @@ fn render_list(routes: &Routes) -> Vec<String> {
             lines.push(format!("  ✗ missing on {}", join_limited(&names(broken), 8)));
         }
     }
+
     let omitted = routes.left_out();
     if omitted != (0, 0) {
         lines.push(format!("and {} more nodes and {} more methods", omitted.0, omitted.1));

@@ -81,10 +81,12 @@ impl TopView {
             _ => {}
         }
         sort(nodes, COLUMNS[self.sort_column].0);
+
         let id = self.selected_id.as_ref();
         let position = id.and_then(|id| nodes.iter().position(|node| node.id == *id));
         let position = move_cursor(position.unwrap_or(self.selected), key, page);
         self.selected = position.min(nodes.len().saturating_sub(1));
+
         // The first row stays selected until the user presses a key.
         if key.is_some() {
             self.selected_id = nodes.get(self.selected).map(|node| node.id.clone());
@@ -140,6 +142,7 @@ impl TopView {
             Line::from(format!("{failed} failed/s")).style(failed_style),
         ];
         frame.render_widget(Paragraph::new(lines), text);
+
         let width = usize::from(history.width);
         let skipped = self.call_rate_history.len().saturating_sub(width);
         let shown: Vec<u64> = self.call_rate_history.iter().skip(skipped).copied().collect();
@@ -154,6 +157,7 @@ impl TopView {
                 if *index == self.sort_column { Modifier::REVERSED } else { Modifier::empty() };
             Line::from(COLUMNS[*index].0).style(Style::new().bold().add_modifier(highlight))
         });
+
         // Build only the visible rows.
         let height = usize::from(area.height.saturating_sub(1)).max(1);
         self.scroll = self.scroll.clamp((self.selected + 1).saturating_sub(height), self.selected);
@@ -228,6 +232,7 @@ fn report_lines(report: &NodeReport, height: usize) -> Vec<Line<'static>> {
     let mut actors = actor_rows(&reports, None);
     actors.retain(|row| row.per_second > 0.0 || row.load > 0);
     actors.truncate(line_budget.saturating_sub(methods.len()).max(line_budget / 2));
+
     let methods = methods.into_iter().take(line_budget - actors.len()).map(|row| {
         let name = truncate(&format!("{}.{}", row.service, row.method), 26);
         let calls = row.per_second;
@@ -244,6 +249,7 @@ fn report_lines(report: &NodeReport, height: usize) -> Vec<Line<'static>> {
         }
         Line::from(text)
     });
+
     let actors = actors.into_iter().map(|row| {
         let name = truncate(&format!("{}[{}]", row.service, row.key), 26);
         let calls = row.per_second;

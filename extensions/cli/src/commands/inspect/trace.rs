@@ -27,6 +27,7 @@ pub(crate) async fn trace(node: &Node, trace: &TraceContext, output: Output) -> 
     } else if !rows.is_empty() {
         print(&rows)?;
     }
+
     let advice = "to record all of a request, use `nebula call --trace` or the HTTP header `nebula-trace: record`";
     match (rows.is_empty(), found.describe_missing()) {
         (true, Some(missing)) => {

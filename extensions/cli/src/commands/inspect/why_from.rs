@@ -23,6 +23,7 @@ pub(crate) async fn why_from(
         let known = join_limited(nodes.iter().map(|other| other.name()), 12);
         return Err(not_run(format!("no live node is named {from}; nodes: {known}")));
     };
+
     let (view, report, responses) = tokio::join!(
         node.cluster().route_view(caller.id(), &method.service, &method.method, on),
         node.cluster().report(caller.id()),
@@ -33,12 +34,15 @@ pub(crate) async fn why_from(
         not_run(format!("cannot get the view of {from}: {error}"))
     })?;
     let mut reports = reports(&responses);
+
     // The caller's report may take longer than the others are awaited.
     reports.retain(|(name, _)| *name != from);
     reports.extend(report.iter().map(|report| (from, report)));
     let failing = failing_providers(&reports, &name, Some(from));
+
     let mut recent = report.as_ref().map(|report| report.outgoing.clone()).unwrap_or_default();
     recent.retain(|calls| calls.service == method.service && calls.method == method.method);
+
     // The recent calls to a node, and how many of them returned an error or got no reply.
     let counts = |candidate: &RouteCandidate| {
         let calls_to_node = recent.iter().filter(|calls| calls.node_id == Some(candidate.id));
@@ -48,6 +52,7 @@ pub(crate) async fn why_from(
             [calls, errors.saturating_add(edge.errors), failed]
         })
     };
+
     let round_trip_us =
         |candidate: &RouteCandidate| u64::try_from(candidate.round_trip?.as_micros()).ok();
     if output == Output::Json {
@@ -68,6 +73,7 @@ pub(crate) async fn why_from(
         let value = json!({ "method": name, "from": from, "order": order, "others": excluded });
         return output::json(&value);
     }
+
     let eligible = view.candidates.len();
     output::text(&format!("{from} has {eligible} eligible nodes for {name}, tried in this order"))?;
     let unknown = || "-".to_owned();
@@ -79,6 +85,7 @@ pub(crate) async fn why_from(
         row.push(state(candidate, counts(candidate), failing.get(&*candidate.name).copied()));
         row
     });
+
     let excluded = view.excluded.iter().map(|(node, reason)| {
         [vec![node.clone()], vec![unknown(); 6], vec![reason.clone()]].concat()
     });

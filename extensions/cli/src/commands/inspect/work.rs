@@ -37,6 +37,7 @@ pub(crate) async fn work(node: &Node, name: Option<&str>, output: Output) -> Com
     if !missing.is_empty() {
         output::note(&truncate(&format!("no response from {}", join_limited(&missing, 8)), 600));
     }
+
     let reports = reports(&responses);
     let truncated = Vec::from_iter(
         reports.iter().filter(|(_, report)| report.omitted_work > 0).map(|(node, _)| *node),
@@ -48,6 +49,7 @@ pub(crate) async fn work(node: &Node, name: Option<&str>, output: Output) -> Com
     if let Some(name) = name {
         return details(node, name, &reports, output).await;
     }
+
     let rows = work_rows(&reports);
     match output {
         Output::Json => {
@@ -88,17 +90,20 @@ async fn details(
         };
         return Err(CommandError::Failed(format!("no node reports work named `{name}`; {advice}")));
     }
+
     if output == Output::Json {
         return output::json(
             &json!({ "work": rows, "samples": examples, "missing": found.missing }),
         );
     }
+
     let headings = [&["NODE"], &HEADINGS[1..]].concat();
     output::table(&headings, &OPTIONAL, rows.iter().map(|row| cells(&row.nodes.concat(), row)))?;
     output::line("")?;
     if examples.is_empty() && found.missing.is_empty() {
         return output::line("no slow or failed units");
     }
+
     output::line("Running, failed, slow and recorded units, newest first, with their trace ids:")?;
     // No table, because it would shorten the trace ids.
     for sample in &examples {

@@ -58,6 +58,7 @@ async fn drain_with(
         }
         guarded = quorums::check(node, &selected, is_interactive).await?;
     }
+
     change_each(node, &selected, MemberState::Drained, async |peer| {
         if !guarded.is_empty() {
             withdraw(node, peer, &guarded, options.timeout.min(RECHECK_DELAY)).await?;
@@ -215,6 +216,7 @@ async fn forget_one(node: &Node, name: &str, output: Output) -> CommandResult {
         };
         return Err(not_run(format!("cannot forget {name}: {reason}")));
     }
+
     print(name, "forgotten", output)?;
     if departures.iter().any(|departure| departure.name == name && departure.was_voter) {
         eprintln!("nebula: forgetting a node does not remove its voter; see `nebula voters`");
@@ -250,6 +252,7 @@ async fn wait_until_departed(node: &Node, name: &str) -> CommandResult {
             sleep(Duration::from_secs(1)).await;
         }
     };
+
     let reason = tokio::select! {
         biased;
         () = departed => return Ok(()),

@@ -84,6 +84,7 @@ async fn acquire(node: &Node, options: &cli::LockCommand) -> Result<Lock, Comman
     if let Some(limit) = options.timeout.filter(|_| !no_wait) {
         request = request.timeout(limit);
     }
+
     let lock = if no_wait { request.try_now().await } else { request.await.map(Some) };
     let holder = match lock {
         Ok(Some(lock)) => return Ok(lock),
@@ -98,6 +99,7 @@ async fn acquire(node: &Node, options: &cli::LockCommand) -> Result<Lock, Comman
         }
         Err(error) => return Err(not_run(error)),
     };
+
     // Print only on a terminal: under cron, every machine except the holder would mail this
     // message.
     if io::stderr().is_terminal() {

@@ -33,6 +33,7 @@ pub(crate) async fn voters(
     if let Some(reason) = denied_voters_message(node).filter(|_| voters.is_empty()) {
         return Err(CommandError::Failed(reason));
     }
+
     let history = node.cluster().history().await;
     let voters = voters_or_departed(voters, &history.departures);
     // Only the nodes' reports show whether a copy of its key has displaced a missing voter.
@@ -45,11 +46,13 @@ pub(crate) async fn voters(
     let incidents = incident_rows(&reports(&responses), &history);
     let mut findings = check_voters(&voters, &locks, &incidents);
     findings.retain(|finding| finding.remedy.is_some());
+
     match output {
         Output::Json => output::json(&json!(voters))?,
         Output::Table if voters.is_empty() => output::line("the cluster has no voters")?,
         Output::Table => print(&voters).and_then(|()| doctor::print(&findings))?,
     }
+
     // A change counts as successful even if other problems remain.
     if command.is_none() && findings.iter().any(|finding| finding.is_problem) {
         Err(CommandError::Failed("the voters are unhealthy".to_owned()))
@@ -192,6 +195,7 @@ pub(crate) async fn locks(node: &Node, output: Output) -> CommandResult {
     {
         return Err(not_run(reason));
     }
+
     let locks = locks.map_err(unavailable)?;
     if output == Output::Json {
         let locks = locks.iter().map(|lock| {
@@ -205,6 +209,7 @@ pub(crate) async fn locks(node: &Node, output: Output) -> CommandResult {
     if locks.is_empty() {
         return output::line("no locks are held");
     }
+
     let rows = locks.into_iter().map(|lock| {
         let token = lock.leader.token.to_string();
         let waiting = if lock.waiting_nodes.is_empty() {

@@ -91,6 +91,7 @@ impl Authority {
                 dir.display()
             )));
         }
+
         self.ensure_trusted(&dir.join("ca.crt"))?;
         let mut params = params(&id.name, validity);
         params.is_ca = IsCa::ExplicitNoCa;
@@ -98,6 +99,7 @@ impl Authority {
         params.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
         params.use_authority_key_identifier_extension = true;
+
         let uri = id.to_string().try_into().map_err(signing_error)?;
         params.subject_alt_names = vec![SanType::URI(uri)];
         // The default is a hash of the key, which a request may reuse.
@@ -107,6 +109,7 @@ impl Authority {
             let certificate = params.signed_by(&key, &issuer).map_err(signing_error)?;
             return files::write(&dir.join("tls.crt"), &certificate.pem());
         }
+
         let key = KeyPair::generate().map_err(signing_error)?;
         let certificate = params.signed_by(&key, &issuer).map_err(signing_error)?;
         files::write(&dir.join("tls.key"), &key.serialize_pem())?;

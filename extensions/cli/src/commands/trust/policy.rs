@@ -21,6 +21,7 @@ pub(crate) fn run(
         records
             .extend(members.view().nodes().iter().filter_map(|member| members.record(&member.id)));
     }
+
     let services = Vec::from_iter(records.iter().flat_map(|record| &record.services));
     let (PolicyStatus { mode, fingerprint, .. }, flaws) =
         PolicyStatus::read_with_flaws(file, &services)
@@ -28,6 +29,7 @@ pub(crate) fn run(
     if *strict && !flaws.is_empty() {
         return Err(CommandError::Failed(flaws.join("\n")));
     }
+
     flaws.iter().for_each(|flaw| eprintln!("warning: {flaw}"));
     if output == Output::Json {
         return output::json(&json!({ "mode": mode, "fingerprint": fingerprint }));

@@ -22,6 +22,7 @@ pub(crate) fn check_bridges(node: &Node) -> Vec<Finding> {
             bridges.insert(record.node, &record.name);
         }
     }
+
     let findings = clusters.into_iter().map(|(cluster, (services, bridges))| {
         let mut names = Vec::from_iter(bridges.into_values());
         names.sort();

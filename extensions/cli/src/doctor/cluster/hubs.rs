@@ -31,11 +31,13 @@ fn check_capacity(hubs: &[(&str, &HubReport)]) -> Vec<Finding> {
     if hubs.is_empty() {
         return Vec::new();
     }
+
     let open = Vec::from_iter(hubs.iter().filter(|(_, hub)| hub.is_accepting));
     let Some((largest_name, largest)) = open.iter().max_by_key(|(_, hub)| hub.capacity) else {
         let remedy = "return a drained hub to service with `nebula resume`, or start another";
         return vec![problem(FindingId::HubFull, "no hub accepts leaves", remedy)];
     };
+
     let leaves = hubs.iter().map(|(_, hub)| hub.leaves).fold(0, usize::saturating_add);
     let capacity = open.iter().map(|(_, hub)| hub.capacity).fold(0, usize::saturating_add);
     let are_all_full = open.iter().all(|(_, hub)| hub.leaves >= hub.capacity);
@@ -51,6 +53,7 @@ fn check_capacity(hubs: &[(&str, &HubReport)]) -> Vec<Finding> {
             findings.push(notice(FindingId::HubNearlyFull, text, CAPACITY_REMEDY));
         }
     }
+
     let fleet = count_leaves(leaves);
     let remaining = capacity - largest.capacity;
     findings.push(if open.len() == 1 {

@@ -8,6 +8,7 @@ use nebula::diagnostics::{
     is_internal_service,
 };
 
+use super::cycles;
 use super::outliers::error_outliers;
 use super::slots::slot_holders;
 use super::timeouts::{network_remedy, preceding_call};
@@ -74,17 +75,20 @@ pub(crate) fn check_calls(snapshot: &ClusterSnapshot) -> Vec<Finding> {
         let is_cycle = blocked_callers(method, &failing).contains(&method.name);
         is_cycle || !failing.iter().any(blocks_method)
     };
+
     let work = cluster_work(&snapshot.reports());
     let mut findings = Vec::from_iter(reported.filter(is_root).map(|method| {
         let finding = describe(method, &failing, &all_edges, &work, snapshot);
-        let remedy = super::cycles::remedy(snapshot, &method.name).or(finding.remedy);
+        let remedy = cycles::remedy(snapshot, &method.name).or(finding.remedy);
         Finding { remedy, ..finding }
     }));
+
     // Only these are problems here, so the others may still have stopped succeeding.
     let mut explained = BTreeSet::from_iter(
         failing.iter().filter(|method| method.is_problem()).map(|method| method.name.clone()),
     );
     findings.extend(error_outliers(snapshot, &all_edges, &work, &mut explained));
+
     // Other checks may report these failures, so the absence of a finding proves nothing.
     let calls_succeed = failing.is_empty()
         && findings.is_empty()
@@ -193,6 +197,7 @@ fn describe(
     if !nodes.is_empty() && !healthy.is_empty() {
         text += &format!(", but not on {}", join_limited(&healthy, 4));
     }
+
     let callers_text = join_limited(&callers, 4);
     text += &match (failed, cause) {
         (0, FailureCause::Cancelled) => format!("; no call from {callers_text} finishes"),
@@ -204,6 +209,7 @@ fn describe(
         _ if cannot_activate => format!("; {failed} recent calls from {callers_text} failed"),
         _ => format!("; {failed} of {calls} recent calls from {callers_text} failed"),
     };
+
     let mut upstream = blocked_callers(method, failing);
     upstream.remove(name);
     if !upstream.is_empty() {
@@ -215,11 +221,13 @@ fn describe(
         text += &format!("; most failures are for the key `{}`", truncate(key, 100));
     }
     text.extend(timeouts.iter().find_map(|edge| preceding_call(snapshot, edge)));
+
     let is_keyed = served.is_some_and(|work| work.kind == WorkKind::Actor);
     let lacks_slots = *cause == FailureCause::Overloaded && !is_keyed;
     let holders = lacks_slots.then(|| slot_holders(snapshot, name, &nodes)).flatten();
     text.extend(holders.as_ref().map(|holders| &*holders.text));
     text += &last_error(name, last);
+
     // A failing actor would only move to another node, and a drained node still counts in a quorum.
     let drain_candidate =
         nodes.first().filter(|_| !healthy.is_empty() && key.is_none() && multicast.is_none());
@@ -233,6 +241,7 @@ fn describe(
     if let example @ Some(_) = served.and_then(|work| example(work, WorkCondition::Failing)) {
         remedy += &format!(". {}", further_steps(name, example));
     }
+
     let subject = Subject::Work(UnhealthyWork {
         name: name.clone(),
         kind: WorkKind::Call,

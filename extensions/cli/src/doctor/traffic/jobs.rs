@@ -56,6 +56,7 @@ async fn check_tables(node: &Node, queues: &[KnownQueue]) -> Vec<Finding> {
     let Ok(replies) = client.tables().no_wait().timeout(RUNNER_TIMEOUT).all().await else {
         return Vec::new();
     };
+
     let mut by_table = BTreeMap::<_, Vec<_>>::new();
     let mut tables_by_runner = BTreeMap::<_, Vec<_>>::new();
     for entry in replies.iter() {
@@ -65,6 +66,7 @@ async fn check_tables(node: &Node, queues: &[KnownQueue]) -> Vec<Finding> {
             tables_by_runner.entry((entry.node.id, report.queue.as_ref())).or_default().push(table);
         }
     }
+
     let mut findings = Vec::from_iter(check_replies(&replies, "the jobs tables"));
     for (table @ (location, identity), reports) in by_table {
         // A copy of a table has the same identity, so the location counts if the runner reports it.
@@ -77,6 +79,7 @@ async fn check_tables(node: &Node, queues: &[KnownQueue]) -> Vec<Finding> {
         if !has_runner {
             findings.extend(check_table_without_runner(location, &reports, queues));
         }
+
         let statuses =
             BTreeSet::from_iter(reports.iter().filter_map(|(_, report)| report.migration.as_ref()));
         if let Some(reason) =
@@ -126,6 +129,7 @@ fn check_table_without_runner(
         let remedy = "check the database's log and the role's grants";
         return Some(notice(FindingId::QueueUnreadable, text, remedy));
     }
+
     let text = format!("the jobs table in `{location}` has jobs, but no runner in this cluster");
     let same_name_queue = reports.iter().find_map(|(node, report)| {
         Some((node, queues.iter().find(|queue| Some(&queue.name) == report.queue.as_ref())?))
@@ -230,6 +234,7 @@ async fn check_failed(
     if failed == 0 {
         return Ok(None);
     }
+
     let text = format!("{} in queue `{name}` failed permanently", pluralize(failed, "job"));
     let remedy = format!(
         "see the errors with `nebula jobs list --state failed --queue {name}`, fix the \
@@ -246,6 +251,7 @@ async fn check_failed(
     if keys.is_empty() {
         return Ok(Some(notice(FindingId::JobsFailed, text, remedy).about(Subject::Unfinished)));
     }
+
     let text =
         format!("{text}, so later jobs with these keys are blocked: {}", join_limited(&keys, 4));
     Ok(Some(problem(FindingId::JobsBlocked, text, remedy)))

@@ -30,6 +30,7 @@ pub(super) fn error_outliers(
     for edge in all_edges {
         by_target.entry((edge.method(), edge.calls.node.as_deref())).or_default().push(edge);
     }
+
     for (name, nodes) in served_methods(snapshot) {
         let all_calls = nodes.iter().map(|(_, method)| method.calls).fold(0, u64::saturating_add);
         let all_errors = nodes.iter().map(|(_, method)| method.errors).fold(0, u64::saturating_add);
@@ -39,6 +40,7 @@ pub(super) fn error_outliers(
             let node_percent = percent(*errors, *calls);
             let peer_percent = percent(all_errors - errors, peer_calls);
             let edges = by_target.get(&(name.clone(), Some(*node))).map_or(&[][..], Vec::as_slice);
+
             // Callers send few calls to an ejected node, so its earlier successes hide its errors.
             let ejection_errors = edges.iter().filter_map(|edge| edge.ejecting_error());
             let is_ejected = ejection_errors.count() > 0;
@@ -51,21 +53,25 @@ pub(super) fn error_outliers(
             if !is_ejected && !is_outlier {
                 continue;
             }
+
             let mut text = format!(
                 "`{name}` returns far more errors on {node} than on other nodes: {errors} of \
                  {calls} recent calls, against {peer_percent} %"
             );
             text += if is_ejected { "; callers have ejected it" } else { "" };
             text += &last.map(|last| last_error(&name, last)).unwrap_or_default();
+
             let mut remedy = format!(
                 "check the configuration and the dependencies of {node}, such as its database \
                  connection"
             );
+
             // A drained node still counts in a quorum.
             if !work.iter().any(|work| work.name == name && work.kind == WorkKind::Multicast) {
                 remedy += &format!(". Meanwhile, run `nebula drain {node}`");
             }
             explained.insert(name.clone());
+
             // Without an ejection, the errors may belong to the keys that this node gets.
             let subject = Subject::work(WorkKind::Call, &name, Trouble::Outlier, &[node]);
             let finding = notice(FindingId::ErrorOutlier, text, remedy).about(subject);

@@ -43,6 +43,7 @@ pub(crate) fn check_crash_loops(snapshot: &ClusterSnapshot) -> Vec<Finding> {
         if !failing.is_empty() {
             text += &format!("; calls of {} fail", join_limited(&failing, 4));
         }
+
         let remedy = format!(
             "look for a panic, an OOM kill or a failing liveness probe in the logs of {name} and \
              of its supervisor"
@@ -67,11 +68,13 @@ pub(crate) fn check_links(snapshot: &ClusterSnapshot) -> Vec<Finding> {
         if partitioned.is_empty() {
             continue;
         }
+
         let mut text = format!("{} cannot reach {}", join_limited(&partitioned, 4), target.name);
         if !connected.is_empty() {
             let connected = Vec::from_iter(connected.into_iter().map(|&(name, _)| name));
             text += &format!(", but {} can", join_limited(&connected, 4));
         }
+
         let is_lost_call = |edge: &Edge<'_>| {
             let is_on_link =
                 partitioned.contains(&edge.from) && edge.calls.node_id == Some(target.id);
@@ -81,6 +84,7 @@ pub(crate) fn check_links(snapshot: &ClusterSnapshot) -> Vec<Finding> {
                 && edge.calls.failed > 0
                 && edge.failure().is_some_and(|last| is_network(last.cause))
         };
+
         let id = target.id.to_string();
         let row = snapshot.nodes.iter().find(|node| node.id == id && !node.is_relayed());
         let advertise_hint = row.and_then(|node| node.address).map(|addr| {
@@ -117,6 +121,7 @@ pub(crate) fn check_signatures(snapshot: &ClusterSnapshot) -> Vec<Finding> {
             methods.entry((&row.service, method)).or_default().entry(key).or_default().push(node);
         }
     }
+
     let mixed = methods.into_iter().filter(|(_, signatures)| signatures.len() > 1);
     let findings = mixed.map(|((service, method), signatures)| {
         let groups =

@@ -123,6 +123,7 @@ impl Results {
             self.groups.entry((result.is_err(), text)).or_default().push(node.to_string());
             return Ok(());
         }
+
         let error = result.as_ref().err().and_then(|error| match error {
             CallError::App(app_error) => Some(app_error.clone()),
             other => serde_json::value::to_raw_value(&failure_text(&node, other)).ok(),
@@ -141,6 +142,7 @@ impl Results {
             executed,
             elapsed_ms: elapsed.as_millis(),
         };
+
         let line = serde_json::to_string(&line)
             .map_err(|error| CommandError::MayHaveRun(error.to_string()))?;
         match output::json_text(&line, Output::Json) {

@@ -49,6 +49,7 @@ impl WorkView {
         let (rows, missing) = &*self.latest.borrow();
         let height = usize::from(list.height.saturating_sub(1));
         self.scroll = move_cursor(self.scroll, key, height).min(rows.len().saturating_sub(height));
+
         let shown = rows.iter().skip(self.scroll).take(height);
         // Without the last column, which may wrap, each row is one line.
         let headings = &HEADINGS[..HEADINGS.len() - 1];
@@ -58,6 +59,7 @@ impl WorkView {
             shown.clone().map(|row| cells(&row.name, row)),
             list.width.into(),
         );
+
         let states = [None].into_iter().chain(shown.map(|row| Some(row.state)));
         let lines =
             table.into_iter().map(Line::from).zip(states).map(|(line, state)| match state {
@@ -67,6 +69,7 @@ impl WorkView {
                 Some(_) => line.yellow(),
             });
         frame.render_widget(Paragraph::new(Vec::from_iter(lines)), list);
+
         let mut keys = "↑ ↓ scroll   w nodes   q quit".to_owned();
         if *missing > 0 {
             keys += &format!("   no response from {}", pluralize(*missing, "node"));

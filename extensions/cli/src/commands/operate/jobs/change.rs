@@ -105,6 +105,7 @@ pub(super) async fn run(
     if selection.dry_run {
         return dry_run(runners, operation, selection, output).await;
     }
+
     let Operation { change, verb, participle, json_key } = operation;
     let mut confirmed = None;
     let is_interactive = io::stdin().is_terminal() && io::stderr().is_terminal();
@@ -117,6 +118,7 @@ pub(super) async fn run(
         }
         confirmed = Some(ids);
     }
+
     let mut changed = Vec::new();
     let result = if selection.ids.is_empty() {
         let confirmed = confirmed.as_deref();
@@ -173,12 +175,14 @@ async fn preview(
         Change::Cancel => job.state != JobState::Failed,
         _ => job.state != JobState::Running,
     };
+
     let mut ids = Vec::new();
     for id in BTreeSet::from_iter(&selection.ids) {
         let details = runners.show(*id).await.map_err(query_error)?;
         let job = details.as_ref().map(|details| &details.job);
         ids.extend(job.filter(is_affected).map(|job| job.id));
     }
+
     let mut cursor = selection.ids.is_empty().then_some(0);
     while let Some(jobs) = next_page(runners, &selection.filter, &mut cursor).await? {
         ids.extend(jobs.iter().filter(is_affected).map(|job| job.id));
@@ -263,6 +267,7 @@ async fn check_not_blocked(runners: &JobAdminClient, ids: &[JobId]) -> CommandRe
     let mut blocked = blocked.inspect_err(warn).unwrap_or_default();
     let mut keys = BTreeSet::new();
     blocked.retain(|job| ids.binary_search(&job.id).is_ok() && keys.insert(job.key.clone()));
+
     for job in blocked.iter().take(MAX_BLOCKED_KEYS) {
         let Some(Job { id, state, .. }) = find_blocker(runners, job).await else {
             let key = job.key.as_deref().unwrap_or_default();

@@ -99,6 +99,7 @@ async fn counts(node: &Node, queues: &[KnownQueue], output: Output) -> CommandRe
         }
         paused.unwrap_or_default()
     }));
+
     let all = || queues.iter().zip(&responses);
     if output == Output::Json {
         let values = all().zip(&paused).map(|((queue, counts), paused)| {
@@ -165,6 +166,7 @@ fn list(jobs: &[Job], limit: u32, output: Output) -> CommandResult {
             output::truncate(job.error.as_deref().unwrap_or_default(), 200),
         ]
     });
+
     let headings = ["ID", "METHOD", "STATE", "ATTEMPTS", "DUE", "KEY OR NAME", "LAST ERROR"];
     output::table(&headings, &["KEY OR NAME", "ATTEMPTS"], rows)?;
     if jobs.len() >= limit as usize {
@@ -188,6 +190,7 @@ fn show(details: &JobDetails, blocker: Option<&Job>, output: Output) -> CommandR
         value["blocked_by"] = json!(blocker.map(|job| job.id));
         return output::json(&value);
     }
+
     let JobDetails { job, arguments, headers, trace, log, .. } = details;
     let period = job.period_ms.map(|period| Duration::from_millis(period.unsigned_abs()));
     let fields = [
@@ -215,6 +218,7 @@ fn show(details: &JobDetails, blocker: Option<&Job>, output: Output) -> CommandR
     if log.is_empty() {
         return Ok(());
     }
+
     let rows = log.iter().map(|entry| {
         let texts = [&entry.runner, &entry.outcome, &entry.error].map(String::clone);
         [entry.attempt.to_string(), relative_time(entry.at_ms)].into_iter().chain(texts).collect()
