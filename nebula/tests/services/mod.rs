@@ -1,5 +1,6 @@
 //! Running services: their lifecycle, their plugins, and misuse of both.
 
+mod changes;
 pub(crate) mod fixture;
 mod lifecycle;
 mod misuse;
