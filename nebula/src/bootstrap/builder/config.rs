@@ -345,7 +345,7 @@ mod tests {
         assert_eq!(settings.mesh.seeds, ["a:1", "b:2"]);
         for list in ["c:3, d:4", "['c:3', 'd:4']", "c:3 d:4"] {
             assert_eq!(
-                with_overrides(file, &[("NODE__SEEDS", list)]).unwrap().seeds,
+                with_overrides(file, &[("NODE__SEEDS", list)]).unwrap().mesh.seeds,
                 ["c:3", "d:4"]
             );
         }
@@ -364,7 +364,7 @@ mod tests {
             |file: &str, variables: &[(&str, &str)]| with_overrides(file, variables).unwrap_err();
         for (error, parts) in [
             (refused("relm = 'x'", &[]), ["`relm`", "node.toml", "did you mean `realm`?"]),
-            (refused("\n\ngrace = '5'", &[]), ["`grace`", "line 3", "like `2s`"]),
+            (refused("\n\ngrace = '5'", &[]), ["`grace`", "line 3", "such as `500ms`"]),
             (refused("name = 'x'", &[]), ["`name`", "line 1", "can only be set in code"]),
             (
                 refused("", &[("NODE__LISTEN", "9443")]),

@@ -19,7 +19,7 @@ async fn failed_start_returns_the_error_and_is_retried_with_backoff() {
     assert_eq!((&*failure.who, &*failure.message, failure.attempt), ("db", "no route", 1));
     assert!(failure.retry_at.is_some());
     assert_eq!(fake.log(), "stopped>starting start stop starting>failed");
-    assert!(!users.status().is_live());
+    assert_eq!(users.status().running, ServiceState::Failed);
     wait_for_status(&users, ServiceState::Running).await;
     // 1 + 2 + 4 seconds, ± 10 %.
     let took = began.elapsed();
