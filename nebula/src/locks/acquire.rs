@@ -1,7 +1,7 @@
 //! Lock acquisition ([`Acquire`]) and release, on the node that wants the lock.
 //!
 //! A request for a lock is a *claim*. The Raft voters identify it by the node's session
-//! (`session.rs`) and a *ticket*, a number that is unique on the node. A request has three layers:
+//! (`session`) and a *ticket*, a number that is unique on the node. A request has three layers:
 //!
 //! 1. `Acquire::run` registers the claim, as a `ClaimGuard`, and spawns a task.
 //! 2. `request` applies the timeout, and moves the guard into the `Lock` once that is granted.
@@ -54,6 +54,13 @@ pub struct Acquire<'n> {
     timeout: Option<Duration>,
 }
 
+/// What a request does if another claim holds the lock.
+#[derive(Clone, Copy, Eq, PartialEq)]
+enum IfHeld {
+    Queue,
+    Fail,
+}
+
 impl<'n> Acquire<'n> {
     pub(super) fn new(node: &'n Node, name: String) -> Self {
         Self { node, name, purpose: LockPurpose::Lock, timeout: None }
@@ -94,8 +101,7 @@ impl<'n> Acquire<'n> {
     ///
     /// Dropping the future leaves the queue, and releases the lock if it was just granted.
     pub async fn try_now(self) -> Result<Option<Lock>, LockError> {
-        let wait = false;
-        match self.run(wait).await {
+        match self.run(IfHeld::Fail).await {
             Ok(lock) => Ok(Some(lock)),
             Err(LockError::Timeout { holder: Some(_), .. }) => Ok(None),
             Err(error) => Err(error),
@@ -103,8 +109,10 @@ impl<'n> Acquire<'n> {
     }
 
     /// Spawns the request on the node's runtime, since it may be awaited outside of that runtime.
-    /// `wait` says whether to queue if the lock is held.
-    fn run(self, wait: bool) -> impl Future<Output = Result<Lock, LockError>> + Send + 'static {
+    fn run(
+        self,
+        if_held: IfHeld,
+    ) -> impl Future<Output = Result<Lock, LockError>> + Send + 'static {
         let Self { node, name, purpose, timeout } = self;
         let node = node.clone();
         async move {
@@ -112,7 +120,7 @@ impl<'n> Acquire<'n> {
                 return Err(LockError::Name { length: name.len() });
             }
             let claim = ClaimGuard::new(&node, name.into(), purpose);
-            let task = AbortOnDropHandle::new(spawn(&node, request(claim, wait, timeout)));
+            let task = AbortOnDropHandle::new(spawn(&node, request(claim, if_held, timeout)));
             task.await.unwrap_or(Err(LockError::NodeStopped))
         }
     }
@@ -123,8 +131,7 @@ impl<'n> IntoFuture for Acquire<'n> {
     type IntoFuture = BoxFuture<'n, Self::Output>;
 
     fn into_future(self) -> Self::IntoFuture {
-        let wait = true;
-        Box::pin(self.run(wait))
+        Box::pin(self.run(IfHeld::Queue))
     }
 }
 
@@ -140,16 +147,16 @@ pub(crate) fn has_session(node: &Node) -> bool {
     node.extensions().get::<LockManager>().is_some_and(|manager| manager.session().is_some())
 }
 
-/// Requests a lock. `wait` says whether to queue if the lock is held.
+/// Requests a lock.
 async fn request(
     mut claim: ClaimGuard,
-    wait: bool,
+    if_held: IfHeld,
     max_wait: Option<Duration>,
 ) -> Result<Lock, LockError> {
     let started_at = Instant::now();
     let acquired = match max_wait {
-        Some(max_wait) => timeout(max_wait, acquire(&mut claim, wait, max_wait)).await,
-        None => Ok(acquire(&mut claim, wait, MAX_UNAVAILABLE).await),
+        Some(max_wait) => timeout(max_wait, acquire(&mut claim, if_held, max_wait)).await,
+        None => Ok(acquire(&mut claim, if_held, MAX_UNAVAILABLE).await),
     };
 
     let holder = match acquired {
@@ -183,13 +190,14 @@ enum ClaimOutcome {
     HeldBy(LockHolder),
 }
 
-/// Retries until the claim holds the lock or, if `wait` is false, until the lock is found taken.
+/// Retries until the claim holds the lock or, with `IfHeld::Fail`, until the lock is found taken.
 async fn acquire(
     guard: &mut ClaimGuard,
-    wait: bool,
+    if_held: IfHeld,
     max_unavailable: Duration,
 ) -> Result<ClaimOutcome, LockError> {
     let manager = Arc::clone(&guard.manager);
+    let wait = if_held == IfHeld::Queue;
     let mut warning = pin!(sleep(NAME_CONFLICT_WARNING_DELAY));
     let mut may_warn = wait;
 
@@ -201,13 +209,14 @@ async fn acquire(
     let needs_grant = guard.purpose == LockPurpose::Singleton { is_global: true };
     // The voters may start after this node. Other requests report their absence early, since their
     // callers retry or have a deadline.
-    let awaits_voters = wait && guard.purpose == LockPurpose::Lock;
+    let max_absence =
+        if wait && guard.purpose == LockPurpose::Lock { max_unavailable } else { Duration::ZERO };
     // Whether a periodic job queues or only tries. The mode is kept until the voters have replied,
     // since an abandoned request may have acquired the lock.
     let mut mode = None;
 
     loop {
-        let session = open_session(&manager, max_unavailable, awaits_voters).await?;
+        let session = open_session(&manager, max_unavailable, max_absence).await?;
         let acquire = async {
             if is_job && mode.is_none() {
                 mode = Some(manager.standby.acquire_mode(&guard.name).await);
@@ -256,12 +265,12 @@ async fn acquire(
 
 /// Waits until the manager's task has opened a session.
 ///
-/// Unavailable voters are tolerated for `max_unavailable`. With `awaits_voters`, so is a cluster in
-/// which no voter is known yet.
+/// Unavailable voters are tolerated for `max_unavailable`, and a cluster in which no voter is
+/// known yet for `max_absence`.
 async fn open_session(
     manager: &LockManager,
     max_unavailable: Duration,
-    awaits_voters: bool,
+    max_absence: Duration,
 ) -> Result<Arc<VoterSession>, LockError> {
     let started_at = Instant::now();
     let mut state = manager.watch();
@@ -276,8 +285,7 @@ async fn open_session(
             SessionState::Failed(_, at) if *at < started_at => {}
             SessionState::Failed(LockError::Unavailable { .. }, _)
                 if started_at.elapsed() < max_unavailable => {}
-            SessionState::Failed(LockError::NoVoters, _)
-                if awaits_voters && started_at.elapsed() < max_unavailable => {}
+            SessionState::Failed(LockError::NoVoters, _) if started_at.elapsed() < max_absence => {}
             SessionState::Failed(error, _) => return Err(error.clone()),
             SessionState::Open(_) | SessionState::None => {}
         }
@@ -349,9 +357,8 @@ impl ClaimGuard {
         self.manager.remove_claim(self.ticket);
 
         // Taking the session makes a second call, as from `drop` after `release`, return here.
-        let claim = self.claim();
-        self.session.take().filter(|session| self.manager.is_held(session))?;
-        let claim = claim?;
+        let session = self.session.take().filter(|session| self.manager.is_held(session))?;
+        let claim = Claim { session: session.id, ticket: self.ticket };
         let manager = Arc::clone(&self.manager);
         let name = Arc::clone(&self.name);
         Some(self.runtime.spawn(async move { manager.release(claim, &name).await }.boxed()))

@@ -36,10 +36,6 @@ use crate::node::support::{run_in_task, spawn};
 pub struct FencingToken(u64);
 
 impl FencingToken {
-    pub(super) fn new(token: u64) -> Self {
-        Self(token)
-    }
-
     /// The token's value, which is less than 2⁶³.
     pub fn get(self) -> u64 {
         self.0
@@ -166,13 +162,13 @@ pub struct Leader {
 
 impl Leader {
     fn new(holder: LockHolder) -> Self {
-        Self { node: holder.node, token: FencingToken::new(holder.token) }
+        Self { node: holder.node, token: FencingToken(holder.token) }
     }
 }
 
 /// `db-2 (token 17)`
-impl std::fmt::Display for Leader {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+impl fmt::Display for Leader {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} (token {})", Safe(&self.node), self.token)
     }
 }
@@ -226,7 +222,8 @@ fn may_have_unreachable_voters(node: &Node) -> bool {
     let mesh = node.mesh();
     // Either this node is partitioned itself, or it has lost a voter that may still be running.
     let sees_cluster = mesh.has_joined() && !mesh.is_isolated();
-    !sees_cluster || node.live().all_departures().iter().any(|d| d.was_voter && d.may_still_run())
+    !sees_cluster
+        || node.live().all_departures().iter().any(|lost| lost.was_voter && lost.may_still_run())
 }
 
 /// The current holder of a lock.

@@ -2,14 +2,13 @@
 
 use std::time::Duration;
 
-use crate::serve::supervisor::children::Outcome;
-
 use super::acquire::Acquire;
 use super::error::LockError;
 use super::holder::{self, FencingToken, HeldLock, Leader, LeaderWatch};
 use super::periodic::{self, RecurringJob};
 use crate::node::Node;
 use crate::node::cluster::ClusterHandle;
+use crate::serve::supervisor::children::Outcome;
 
 impl Node {
     /// Requests a cluster-wide lock. Awaiting the request waits until this node holds the lock. The

@@ -15,8 +15,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::serve::supervisor::children::Children;
-use crate::serve::supervisor::lifecycle::{DesiredState, ServiceStatus};
 use macula::IncidentKind;
 use macula::discard::Discard as _;
 use macula_macros::plugin;
@@ -33,6 +31,8 @@ use crate::node::support::spawn;
 use crate::serve::instance::election::Elected;
 use crate::serve::instance::{Service, ServiceHandle};
 use crate::serve::plugin::{Around, Host, Plugin, Refusal};
+use crate::serve::supervisor::children::Children;
+use crate::serve::supervisor::lifecycle::{DesiredState, ServiceStatus};
 
 /// The reasons reported in the service status.
 const STANDBY_REASON: &str = "another node may run this singleton";
@@ -47,8 +47,7 @@ pub(crate) struct Singletons;
 impl Feature for Singletons {
     fn election(&self) -> Option<PrepareElection> {
         Some(|service| {
-            let is_paused = service.is_paused();
-            let (election, service) = Election::prepare(service, is_paused);
+            let (election, service) = Election::prepare(service);
             (service, Box::new(|node, handle| election.begin(node, handle)))
         })
     }
@@ -72,7 +71,7 @@ impl Feature for Singletons {
 /// An operator can therefore still deactivate the instance, which withdraws this node from the
 /// election.
 #[derive(Debug)]
-pub(crate) struct Election {
+struct Election {
     lock: SingletonLock,
     /// Whether the service starts paused, and joins the election only when activated.
     starts_paused: bool,
@@ -84,7 +83,8 @@ type SingletonLock = Arc<watch::Sender<Option<Arc<Lock>>>>;
 
 impl Election {
     /// Prepares a service. It must be started before the election [begins](Self::begin).
-    pub(crate) fn prepare(service: Service, starts_paused: bool) -> (Self, Service) {
+    fn prepare(service: Service) -> (Self, Service) {
+        let starts_paused = service.is_paused();
         let lock = SingletonLock::default();
         let is_global = service.info().is_ok_and(|info| info.is_global());
         let purpose = LockPurpose::Singleton { is_global };
@@ -93,7 +93,7 @@ impl Election {
     }
 
     /// Takes part in the election until the service or the node is stopped.
-    pub(crate) fn begin(self, node: &Node, service: &ServiceHandle) {
+    fn begin(self, node: &Node, service: &ServiceHandle) {
         service.mark_singleton();
         service.set_standby(!self.starts_paused);
         spawn(node, self.run(node.clone(), service.clone()));

@@ -10,7 +10,6 @@
 
 use std::time::Duration;
 
-use crate::serve::supervisor::lifecycle::{DesiredState, ServiceStatus};
 use nebula_util::backoff::Backoff;
 use tokio::time::{Instant, sleep};
 
@@ -18,6 +17,7 @@ use super::contract::LEASE_DURATION;
 use super::session::LockManager;
 use crate::node::Node;
 use crate::serve::instance::ServiceHandle;
+use crate::serve::supervisor::lifecycle::{DesiredState, ServiceStatus};
 
 /// How long a singleton that has served may be suspended.
 const YIELD_DELAY: Duration = Duration::from_secs(15);

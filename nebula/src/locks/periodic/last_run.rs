@@ -77,6 +77,7 @@ impl LastRunStore {
                 "periodic job is waiting for the shared state that may have its last run"
             );
         }
+
         let (started_at_ms, age_ms) = latest(recorded, self.shared.get(name), now_ms())?;
         Some(LastRun {
             started_at_ms,
@@ -96,6 +97,7 @@ impl LastRunStore {
                 "cannot record the last run in shared state"
             );
         }
+
         if let Some(claim) = lock.claim() {
             let recorded = manager.voters.call_leader(LEASE_DURATION, |voters, target| {
                 let ago = u64::try_from(run.elapsed().as_millis()).unwrap_or(u64::MAX);

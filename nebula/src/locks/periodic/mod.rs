@@ -15,27 +15,28 @@
 
 mod last_run;
 
-use std::any::Any;
 use std::future::Future;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use crate::serve::supervisor::children::Outcome;
 use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use nebula_util::panics::panicked;
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep, timeout};
 
 use self::last_run::{LastRun, LastRunStore};
 use super::session::{LockManager, LockPurpose};
-use super::{Acquire, FencingToken, LockError};
+use super::{Acquire, FencingToken, Lock, LockError};
 use crate::node::Node;
 use crate::node::support::spawn;
 use crate::observe::guard::WorkStart;
 use crate::observe::meter::WorkMeter;
 use crate::observe::report::WorkKind;
 use crate::serve::serving_node::ServingNode;
+use crate::serve::supervisor::children::Outcome;
 
 /// Retry delay after the voters did not respond.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -63,150 +64,177 @@ where
     F: Fn(FencingToken) -> R + Send + Sync + 'static,
     R: Future<Output: Outcome> + Send + 'static,
 {
-    let task = spawn(node, run_while_leader(node.clone(), name, period, job));
+    // A zero period would starve other tasks.
+    let period = period.max(Duration::from_millis(1));
+    let job: Job = Box::new(move |token| job(token).map(Outcome::into_result).boxed());
+
+    let owner = node.clone();
+    let task = spawn(node, async move { Candidate::new(owner, name, period, job).run().await });
     RecurringJob { task: task.abort_handle() }
 }
 
-/// Runs the job whenever this node holds the lock of the same name, until the node stops.
-async fn run_while_leader<F, R>(node: Node, name: String, period: Duration, job: F)
-where
-    F: Fn(FencingToken) -> R + Send + Sync + 'static,
-    R: Future<Output: Outcome> + Send + 'static,
-{
-    let last_runs = LastRunStore::new(&node);
-    // A zero period would starve other tasks.
-    let period = period.max(Duration::from_millis(1));
-    let mut logged_error = None;
-    let meter = node.work().meter(WorkKind::Periodic, &name);
-    meter.set_period(period);
+/// Starts one run, which fails with the message of its error.
+type Job = Box<dyn Fn(FencingToken) -> BoxFuture<'static, Result<(), String>> + Send + Sync>;
 
-    let ServingNode { admitted, unfinished, .. } = &**node.server();
-    let manager = LockManager::for_node(&node);
-    // `admitted.closed` is cancelled when a shutdown stops admitting new work.
-    let is_stopping = || admitted.closed.is_cancelled() || node.mesh().is_draining();
+/// A periodic job on one of the nodes that may run it.
+struct Candidate {
+    node: Node,
+    name: String,
+    period: Duration,
+    job: Job,
+    manager: Arc<LockManager>,
+    last_runs: LastRunStore,
+    meter: Arc<WorkMeter>,
+}
 
-    while !is_stopping() {
-        if node.is_excluded() {
-            sleep(RETRY_DELAY).await;
-            continue;
-        }
+impl Candidate {
+    fn new(node: Node, name: String, period: Duration, job: Job) -> Self {
+        let last_runs = LastRunStore::new(&node);
+        let meter = node.work().meter(WorkKind::Periodic, &name);
+        meter.set_period(period);
+        Self { manager: LockManager::for_node(&node), node, name, period, job, last_runs, meter }
+    }
 
-        let lock = match Acquire::new(&node, name.clone()).purpose(LockPurpose::Job).await {
-            Ok(lock) => lock,
-            Err(LockError::NodeStopped) => return,
-            Err(error) => {
-                // Log only when the error changes, since retries mostly fail with the same error.
-                if logged_error.as_ref() != Some(&error) {
-                    tracing::warn!(
-                        target: "nebula::lock::jobs",
-                        job = name,
-                        %error,
-                        "periodic job is waiting for the Raft voters"
-                    );
-                    logged_error = Some(error);
-                }
+    fn is_stopping(&self) -> bool {
+        // `admitted.closed` is cancelled when a shutdown stops admitting new work.
+        self.node.server().admitted.closed.is_cancelled() || self.node.mesh().is_draining()
+    }
+
+    /// Runs the job whenever this node holds the lock of the same name, until the node stops.
+    async fn run(&self) {
+        let Self { node, name, .. } = self;
+        let mut logged_error = None;
+
+        while !self.is_stopping() {
+            if node.is_excluded() {
                 sleep(RETRY_DELAY).await;
                 continue;
             }
-        };
-        logged_error = None;
 
+            match Acquire::new(node, name.clone()).purpose(LockPurpose::Job).await {
+                Ok(lock) => {
+                    logged_error = None;
+                    // The shutdown also waits for the record of the last run, so that the next
+                    // holder does not repeat the run.
+                    node.server().admitted.track(self.hold(&lock)).await;
+                }
+                Err(LockError::NodeStopped) => return,
+                Err(error) => {
+                    // Retries mostly fail with the same error.
+                    if logged_error.as_ref() != Some(&error) {
+                        tracing::warn!(
+                            target: "nebula::lock::jobs",
+                            job = name,
+                            %error,
+                            "periodic job is waiting for the Raft voters"
+                        );
+                        logged_error = Some(error);
+                    }
+                    sleep(RETRY_DELAY).await;
+                }
+            }
+        }
+    }
+
+    /// Follows the schedule until the lock is lost or the node stops.
+    async fn hold(&self, lock: &Lock) {
+        let Self { node, name, .. } = self;
         tracing::info!(
             target: "nebula::lock::jobs",
             job = name,
             token = %lock.token(),
             "running periodic job on this node"
         );
-        node.mesh().note_incident(macula::IncidentKind::Moved, &name, "");
+        node.mesh().note_incident(macula::IncidentKind::Moved, name, "");
 
-        // `runs` is the schedule for as long as this node has the lock. It is polled below, and may
-        // be dropped at any await. `is_running` then tells whether that has interrupted a run.
+        // The schedule may be dropped at any await. The flag tells whether that interrupted a run.
         let is_running = AtomicBool::new(false);
-        let runs = async {
-            // The lookup may take one period at most. By then a run is due regardless of the last
-            // one, so a timeout counts as if the job had never run.
-            let find = timeout(period, last_runs.find(&node, &manager, &name));
-            let Some(found) = admitted.closed.run_until_cancelled(find).await else {
-                return;
+        let schedule = lock.hold(self.follow_schedule(lock, &is_running));
+        let outcome = node.server().unfinished.supervise(schedule).await;
+
+        if is_running.load(Ordering::Relaxed) {
+            let cause = match outcome {
+                Some(Err(_)) => "this node lost the lock",
+                _ => "the grace period is over",
             };
-            let mut last = found.unwrap_or(None);
+            report_aborted_run(node, name, cause);
+        }
+    }
 
-            loop {
-                let wait =
-                    last.map_or(Duration::ZERO, |last| period.saturating_sub(last.elapsed()));
-                tokio::select! {
-                    biased;
-                    () = admitted.closed.cancelled() => break,
-                    () = sleep(wait) => {}
-                }
+    async fn follow_schedule(&self, lock: &Lock, is_running: &AtomicBool) {
+        let Self { node, name, period, manager, last_runs, meter, .. } = self;
+        let closed = &node.server().admitted.closed;
 
-                // A draining or excluded node finishes its run, and leaves the next to other nodes.
-                if is_stopping() || node.is_excluded() {
-                    break;
-                }
+        // The lookup may take one period at most. By then a run is due regardless of the last one,
+        // so a timeout counts as if the job had never run.
+        let find = timeout(*period, last_runs.find(node, manager, name));
+        let Some(found) = closed.run_until_cancelled(find).await else { return };
+        let mut last = found.unwrap_or(None);
 
-                let current_run = LastRun::begin();
-                is_running.store(true, Ordering::Relaxed);
-                let work = meter.begin(WorkStart::default());
-                let backlog_guard = report_overdue_run(&meter, period);
-                let result = work.scope(run(&job, lock.token())).await;
-                drop(backlog_guard);
-                is_running.store(false, Ordering::Relaxed);
+        loop {
+            let wait = last.map_or(Duration::ZERO, |last| period.saturating_sub(last.elapsed()));
+            closed.run_until_cancelled(sleep(wait)).await;
 
-                // The run may have failed only because services that it calls are stopping too. So
-                // it is not recorded, and the next holder repeats it.
-                if let Err(error) = &result
-                    && is_stopping()
-                {
-                    tracing::warn!(
-                        target: "nebula::lock::jobs",
-                        job = name,
-                        error,
-                        "periodic job failed during a shutdown; the next holder retries the run"
-                    );
-                    break;
-                }
-
-                work.finish_with(&result);
-                if let Err(error) = result {
-                    tracing::error!(
-                        target: "nebula::lock::jobs",
-                        job = name,
-                        error,
-                        "periodic job failed; it runs again after its period"
-                    );
-                }
-
-                last = Some(current_run);
-                if period >= MIN_RECORDED_PERIOD {
-                    last_runs.record(&manager, &lock, &current_run).await;
-                }
+            // A draining or excluded node finishes its run, and leaves the next to other nodes.
+            if self.is_stopping() || node.is_excluded() {
+                break;
             }
 
-            if let Some(last) = last {
-                // The voters measure the age of the last run by their own timers. Recording it
-                // again resets those, also on voters that have restarted since the run.
-                last_runs.record(&manager, &lock, &last).await;
-            }
-        };
+            let current_run = LastRun::begin();
+            is_running.store(true, Ordering::Relaxed);
+            let work = meter.begin(WorkStart::default());
+            let result = work.scope(self.run_once(lock.token())).await;
+            is_running.store(false, Ordering::Relaxed);
 
-        // The shutdown also waits for the record, so that the next holder does not repeat the run.
-        admitted
-            .track(async {
-                // `None` if the shutdown has aborted `runs`, `Some(Err(_))` if the lock is lost.
-                let outcome = unfinished.supervise(lock.hold(runs)).await;
-                if is_running.load(Ordering::Relaxed) {
-                    let has_lost_lock = matches!(outcome, Some(Err(_)));
-                    report_aborted_run(&node, &name, has_lost_lock);
-                }
-            })
-            .await;
+            // The run may have failed only because services that it calls are stopping too. So it
+            // is not recorded, and the next holder repeats it.
+            if let Err(error) = &result
+                && self.is_stopping()
+            {
+                tracing::warn!(
+                    target: "nebula::lock::jobs",
+                    job = name,
+                    error,
+                    "periodic job failed during a shutdown; the next holder retries the run"
+                );
+                break;
+            }
+
+            work.finish_with(&result);
+            if let Err(error) = result {
+                tracing::error!(
+                    target: "nebula::lock::jobs",
+                    job = name,
+                    error,
+                    "periodic job failed; it runs again after its period"
+                );
+            }
+
+            last = Some(current_run);
+            if *period >= MIN_RECORDED_PERIOD {
+                last_runs.record(manager, lock, &current_run).await;
+            }
+        }
+
+        // The voters measure the age of the last run by their own timers. Recording it again resets
+        // those, also on voters that have restarted since the run.
+        if let Some(last) = last {
+            last_runs.record(manager, lock, &last).await;
+        }
+    }
+
+    /// Returns the message of the run's error or panic.
+    async fn run_once(&self, token: FencingToken) -> Result<(), String> {
+        let _backlog_guard = report_overdue_run(&self.meter, self.period);
+
+        // The closure itself may panic too, not only its future.
+        let run = AssertUnwindSafe(async { (self.job)(token).await }).catch_unwind();
+        run.await.unwrap_or_else(|panic| Err(panicked(panic)))
     }
 }
 
 /// Logs that a run was dropped. During a shutdown, also reports it as unfinished work.
-fn report_aborted_run(node: &Node, job: &str, has_lost_lock: bool) {
-    let cause = if has_lost_lock { "this node lost the lock" } else { "the grace period is over" };
+fn report_aborted_run(node: &Node, job: &str, cause: &str) {
     tracing::warn!(
         target: "nebula::lock::jobs",
         job,
@@ -234,21 +262,4 @@ fn report_overdue_run(meter: &WorkMeter, period: Duration) -> Arc<Instant> {
         }
     });
     started
-}
-
-/// Runs the job once. Returns the message of its error or panic.
-async fn run<F, R>(job: &F, token: FencingToken) -> Result<(), String>
-where
-    F: Fn(FencingToken) -> R,
-    R: Future<Output: Outcome>,
-{
-    // The closure itself may panic too, not only its future.
-    let run = AssertUnwindSafe(async { job(token).await.into_result() }).catch_unwind();
-    run.await.unwrap_or_else(|panic| Err(describe_panic(&*panic)))
-}
-
-fn describe_panic(panic: &(dyn Any + Send)) -> String {
-    let text = panic.downcast_ref::<&str>().copied();
-    let text = text.or_else(|| panic.downcast_ref::<String>().map(String::as_str));
-    format!("panicked: {}", text.unwrap_or("no message"))
 }

@@ -96,10 +96,12 @@ impl SuspendedTime {
         let expected = self.last_in_sync.1 + monotonic_elapsed;
         let ahead = clocks.wall_clock.duration_since(expected).unwrap_or_default();
         let behind = expected.duration_since(clocks.wall_clock).unwrap_or_default();
+
         let has_diverged = ahead.max(behind) > SUSPEND_THRESHOLD;
         if has_diverged {
             self.last_in_sync = (clocks.instant, clocks.wall_clock);
         }
+
         if has_diverged || self.last_read_failed {
             let elapsed = self.first_uptime.and_then(|first| Some(uptime()?.saturating_sub(first)));
             self.last_read_failed = self.first_uptime.is_some() && elapsed.is_none();

@@ -29,15 +29,14 @@ pub(in crate::locks) struct Standby {
     /// One permit for each request that may queue.
     permits: Semaphore,
     /// The jobs that have no permit, by the names of their locks.
-    unqueued: Mutex<BTreeMap<Arc<str>, Vec<oneshot::Sender<AcquireMode<'static>>>>>,
+    unqueued: Mutex<BTreeMap<Arc<str>, Vec<oneshot::Sender<()>>>>,
     job_added: Notify,
 }
 
 /// How a job may request its lock: by queueing, or by try-lock.
 pub(in crate::locks) enum AcquireMode<'s> {
-    /// The request joins the lock's queue. It needs no permit if the voters cannot report which
-    /// locks are free.
-    Queue { _permit: Option<SemaphorePermit<'s>> },
+    /// The request joins the lock's queue.
+    Queue { _permit: SemaphorePermit<'s> },
     /// The lock was just reported free. The request does not queue if the lock is now held.
     Try,
 }
@@ -54,15 +53,15 @@ impl Standby {
     /// Waits until a job may request its lock.
     pub(in crate::locks) async fn acquire_mode(&self, name: &Arc<str>) -> AcquireMode<'_> {
         let unqueued = async {
-            let (sender, mode) = oneshot::channel();
+            let (sender, woken) = oneshot::channel();
             self.unqueued.lock().entry(Arc::clone(name)).or_default().push(sender);
             self.job_added.notify_one();
-            mode.await
+            woken.await
         };
         tokio::select! {
             biased;
-            permit = self.permits.acquire() => AcquireMode::Queue { _permit: permit.ok() },
-            Ok(mode) = unqueued => mode,
+            Ok(_permit) = self.permits.acquire() => AcquireMode::Queue { _permit },
+            Ok(()) = unqueued => AcquireMode::Try,
         }
     }
 
@@ -78,13 +77,14 @@ impl Standby {
                 batch_ready.await;
                 continue;
             }
+
             let free = voters.call_leader(LEASE_DURATION, |voters, target| {
                 voters.free_locks(names.clone()).to(target).no_wait()
             });
             tokio::select! {
                 () = batch_ready => {}
                 free = free => match free {
-                    Ok(free) => self.wake_jobs(&free, || AcquireMode::Try),
+                    Ok(free) => self.wake_jobs(&free),
                     Err(error) => {
                         tracing::debug!(
                             target: "nebula::lock::standby",
@@ -101,7 +101,7 @@ impl Standby {
     /// Wakes each unqueued job whose lock appears in `claims`, the voters' list of this node's
     /// claims. Such a lock was acquired by an abandoned request.
     pub(in crate::locks) fn wake_claimed(&self, claims: &[(String, u64)]) {
-        self.wake_jobs(claims.iter().map(|(name, _)| name), || AcquireMode::Try);
+        self.wake_jobs(claims.iter().map(|(name, _)| name));
     }
 
     /// The lock names of the unqueued jobs that are still waiting.
@@ -114,14 +114,10 @@ impl Standby {
         unqueued.keys().map(ToString::to_string).collect()
     }
 
-    fn wake_jobs<'n>(
-        &self,
-        names: impl IntoIterator<Item = &'n String>,
-        mode: impl Fn() -> AcquireMode<'static>,
-    ) {
+    fn wake_jobs<'n>(&self, names: impl IntoIterator<Item = &'n String>) {
         let mut unqueued = self.unqueued.lock();
         for sender in names.into_iter().filter_map(|name| unqueued.remove(&**name)).flatten() {
-            sender.send(mode()).discard("the job has obtained a permit, or was stopped");
+            sender.send(()).discard("the job has obtained a permit, or was stopped");
         }
     }
 }

@@ -58,6 +58,7 @@ impl VoterClient {
         let mut tried = BTreeSet::new();
         let mut timed_out_at = BTreeMap::<NodeId, Instant>::new();
         let mut has_response = false;
+
         loop {
             let cached = *self.leader.borrow();
             let Some(target) = cached
@@ -74,12 +75,14 @@ impl VoterClient {
                 sleep(RETRY_DELAY).await;
                 continue;
             };
+
             self.has_known_voters.store(true, Ordering::Relaxed);
             let response = tokio::select! {
                 response = call(&self.client, target).into_future() => response,
                 // Another task has found the leader. This voter may never respond.
                 () = self.other_leader_found(&tried, target) => continue,
             };
+
             let reason = match response {
                 Ok(response) => {
                     self.set_leader(Some(target));
@@ -89,11 +92,14 @@ impl VoterClient {
                     if rejection.is_denied {
                         return Err(LockError::Denied { reason: rejection.reason });
                     }
+
                     let leader = self.find_by_name(rejection.leader.as_deref());
                     self.set_leader(leader.filter(|leader| !tried.contains(leader)));
                     has_response = true;
                     timed_out_at.remove(&target);
-                    let has_timed_out = leader.and_then(|it| timed_out_at.remove(&it)).is_some();
+
+                    let has_timed_out =
+                        leader.and_then(|leader| timed_out_at.remove(&leader)).is_some();
                     if rejection.leader.is_some() && (leader.is_none() || has_timed_out) {
                         format!("{rejection}, which {} cannot reach", self.node.name())
                     } else {
@@ -105,10 +111,11 @@ impl VoterClient {
                         timed_out_at.insert(target, Instant::now());
                     }
                     self.leader
-                        .send_if_modified(|leader| leader.take_if(|it| *it == target).is_some());
+                        .send_if_modified(|leader| leader.take_if(|id| *id == target).is_some());
                     self.describe_failure(target, &error)
                 }
             };
+
             tried.insert(target);
             if failing_since.get_or_insert_with(Instant::now).elapsed() >= max_wait {
                 return Err(LockError::Unavailable { reason });
@@ -155,12 +162,14 @@ impl VoterClient {
         if self.node.mesh().is_draining() {
             return Err(LockError::NodeStopped);
         }
+
         let reply = self.client.holder(String::new()).timeout(max_wait).await;
         if let Err(CallError::NoProvider(_)) = reply
             && let Some(denial) = self.node.mesh().ignored_providers(SERVICE).first()
         {
             return Err(LockError::Denied { reason: denial.to_string() });
         }
+
         let reason = match reply {
             Ok(_) | Err(CallError::App(_)) => return Ok(()),
             Err(CallError::NoProvider(_)) if !self.has_known_voters.load(Ordering::Relaxed) => {
