@@ -19,7 +19,7 @@ use std::str::FromStr;
 use nebula::{Node, api, service};
 use serde::{Deserialize, Serialize};
 
-use crate::JobId;
+use crate::id::JobId;
 use crate::wire_keys::TABLE_ID_METADATA;
 
 /// A runner serves [`JobAdmin`] under this prefix followed by its queue name.

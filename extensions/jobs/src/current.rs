@@ -9,7 +9,7 @@ use nebula::Context;
 use nebula::extend::jobs::JOB_HEADER;
 use nebula::server::ReplyHeaderError;
 
-use crate::JobId;
+use crate::id::JobId;
 
 pub(crate) const DISCARD: &str = "discard";
 pub(crate) const SNOOZE_PREFIX: &str = "snooze ";

@@ -25,6 +25,7 @@ mod error;
 mod handle;
 #[cfg(feature = "postgres")]
 mod health;
+mod id;
 #[cfg(feature = "postgres")]
 mod metrics;
 mod migration;
@@ -44,21 +45,15 @@ mod wire_keys;
 
 pub use self::{
     current::CurrentJob,
+    id::JobId,
     migration::{migration_sql, online_migration_sql},
 };
 #[cfg(feature = "postgres")]
 pub use self::{
-    enqueue::add::{AddJob, AddJobs, Priority},
-    enqueue::outcome::AddOutcome,
-    enqueue::recurring::AddRecurring,
-    error::JobsError,
-    handle::Jobs,
-    handle::builder::JobsBuilder,
-    store::transaction::Transaction,
+    enqueue::add::AddJob, enqueue::bulk::AddJobs, enqueue::outcome::AddOutcome,
+    enqueue::recurring::AddRecurring, error::JobsError, handle::Jobs, handle::builder::JobsBuilder,
+    policy::priority::Priority, store::transaction::Transaction,
 };
-
-/// The id of a job within its queue.
-pub type JobId = i64;
 
 /// Runs the guide's examples as doctests.
 #[cfg(all(doctest, feature = "testing"))]

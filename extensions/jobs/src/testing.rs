@@ -32,7 +32,6 @@
 //! ```
 
 use std::fmt;
-use std::ops::DerefMut;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
@@ -44,11 +43,11 @@ use nebula::{Call, Node};
 use serde::de::DeserializeOwned;
 
 use crate::admin::{Job, JobState};
-use crate::error::JobsError;
 use crate::handle::builder::{Backend, JobsBuilder};
+use crate::store::memory::SharedTable;
 use crate::store::memory::table::Table;
 use crate::store::transaction::{Driver, Transaction};
-use crate::store::{Inserted, NewJob, TransactionId};
+use crate::store::types::TransactionId;
 
 const STALL_TIMEOUT: Duration = Duration::from_secs(300);
 /// A job also changes its state as time passes, which no event reports.
@@ -56,7 +55,7 @@ const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A job table in memory. Clones share the table, so it outlives the nodes that use it.
 #[derive(Clone)]
-pub struct MemoryStore(Arc<Mutex<Table>>);
+pub struct MemoryStore(SharedTable);
 
 /// A job that is stored in a [`MemoryStore`].
 #[derive(Clone, Debug)]
@@ -97,17 +96,17 @@ impl MemoryStore {
     /// Like [`Jobs::connect`](crate::Jobs::connect), for this store. The queue's default name is
     /// `memory`, and the options of the database connection have no effect.
     pub fn connect(&self, node: &Node) -> JobsBuilder {
-        JobsBuilder::new(node, Backend::Memory(self.clone()))
+        JobsBuilder::new(node, Backend::Memory(Arc::clone(&self.0)))
     }
 
     /// The time by the store's clock.
     pub fn now(&self) -> SystemTime {
-        self.table().now()
+        self.0.lock().now()
     }
 
     /// Starts a transaction for [`within`](crate::AddJob::within).
     pub fn begin(&self) -> MemoryTransaction {
-        MemoryTransaction { store: self.clone(), id: self.table().begin() }
+        MemoryTransaction { store: self.clone(), id: self.0.lock().begin() }
     }
 
     /// Returns the stored jobs in any state, ordered by id. Completed jobs are deleted, so check
@@ -116,7 +115,7 @@ impl MemoryStore {
         let decode = |(job, call): (Job, &[u8])| {
             Some(EnqueuedJob { job, call: codec::decode(call, Format::Cbor).ok()? })
         };
-        self.table().jobs().filter_map(decode).collect()
+        self.0.lock().jobs().filter_map(decode).collect()
     }
 
     /// Returns the one stored job with the method, the arguments and the actor key of `call`.
@@ -159,8 +158,8 @@ impl MemoryStore {
     /// runner or a provider.
     pub async fn until_idle(&self) {
         let mut last_progress = tokio::time::Instant::now();
-        while self.table().has_job_in(&[JobState::Due, JobState::Running, JobState::Retrying]) {
-            if self.table().has_job_in(&[JobState::Running, JobState::Retrying]) {
+        while self.0.lock().has_job_in(&[JobState::Due, JobState::Running, JobState::Retrying]) {
+            if self.0.lock().has_job_in(&[JobState::Running, JobState::Retrying]) {
                 last_progress = tokio::time::Instant::now();
             }
             assert!(
@@ -187,14 +186,6 @@ impl MemoryStore {
             Vec::from_iter(all.iter().map(|enqueued| describe(&enqueued.call))).join(", ")
         );
         found
-    }
-
-    pub(crate) fn table(&self) -> impl DerefMut<Target = Table> {
-        self.0.lock()
-    }
-
-    pub(crate) fn identity(&self) -> String {
-        format!("{:p}", Arc::as_ptr(&self.0))
     }
 }
 
@@ -231,29 +222,18 @@ pub struct MemoryTransaction {
 impl MemoryTransaction {
     /// Stores the jobs that were enqueued within the transaction.
     pub fn commit(self) {
-        self.store.table().commit(self.id);
-    }
-
-    pub(crate) fn belongs_to(&self, store: &MemoryStore) -> bool {
-        Arc::ptr_eq(&self.store.0, &store.0)
-    }
-
-    pub(crate) fn insert(
-        &self,
-        jobs: &[&NewJob],
-    ) -> Result<(Vec<Inserted>, TransactionId), JobsError> {
-        Ok((self.store.table().stage(self.id, jobs)?, self.id))
+        self.store.0.lock().commit(self.id);
     }
 }
 
 impl Drop for MemoryTransaction {
     fn drop(&mut self) {
-        self.store.table().roll_back(self.id);
+        self.store.0.lock().roll_back(self.id);
     }
 }
 
 impl<'a> From<&'a MemoryTransaction> for Transaction<'a> {
     fn from(transaction: &'a MemoryTransaction) -> Self {
-        Self(Driver::Memory(transaction))
+        Self(Driver::Memory(&transaction.store.0, transaction.id))
     }
 }

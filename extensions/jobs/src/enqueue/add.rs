@@ -1,165 +1,23 @@
-//! Builders for background jobs.
+//! The builder for one-off jobs.
 
 use std::fmt;
-use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
-use nebula::call::{KEY_HEADER, StoreError, StoredCall};
-use nebula::codec::{self, Format};
+use nebula::call::KEY_HEADER;
 
-use crate::enqueue::outcome::{AddOutcome, outcomes};
+use super::bulk::AddJobs;
+use super::draft::JobDraft;
+use crate::enqueue::outcome::AddOutcome;
 use crate::error::JobsError;
-use crate::handle::Queue;
-use crate::policy::flow::Flow;
+use crate::id::JobId;
+use crate::policy::limits::{check_name, clamp_to_millis};
+use crate::policy::priority::Priority;
+use crate::queue::Queue;
 use crate::store::transaction::Transaction;
-use crate::store::{Inserted, NewJob};
-use crate::{JobId, metrics};
+use crate::store::types::NewJob;
 
-const DEFAULT_ATTEMPTS: u32 = 20;
 const DEFAULT_UNIQUE_FOR: Duration = Duration::from_secs(600);
-/// Upper bound for a job's attempt limit. Larger values are clamped.
-const MAX_ATTEMPTS: u32 = 1_000_000;
-/// Maximum size of an encoded call, in bytes.
-const MAX_CALL_BYTES: usize = 1 << 20;
-/// Maximum length of a key or a recurring job's name, in bytes.
-const MAX_NAME_BYTES: usize = 256;
-/// Cap on delays, periods and times since the Unix epoch: 1000 years.
-pub(crate) const MAX_DURATION: Duration = Duration::from_secs(1000 * 365 * 86_400);
-/// Maximum number of jobs of a bulk insert.
-const MAX_BULK_JOBS: usize = 100_000;
-/// Maximum size of the calls of a bulk insert, in bytes.
-const MAX_BULK_BYTES: usize = 64 << 20;
-
-/// The priority of a job. Among due jobs, runners claim higher priorities first.
-#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-pub enum Priority {
-    /// Claimed before all other jobs.
-    High = 1,
-    /// The default.
-    #[default]
-    Normal = 2,
-    /// Claimed after all other jobs that can start.
-    Low = 3,
-}
-
-impl Priority {
-    pub(crate) fn from_level(level: i16) -> Self {
-        match level {
-            ..=1 => Self::High,
-            2 => Self::Normal,
-            3.. => Self::Low,
-        }
-    }
-
-    /// 0 for `High`, 2 for `Low`.
-    pub(crate) fn index(self) -> usize {
-        self as usize - 1
-    }
-}
-
-fn too_large(length: usize) -> String {
-    format!(
-        "job too large: the call is {length} bytes, but the limit is {MAX_CALL_BYTES}; store the \
-         data elsewhere"
-    )
-}
-
-/// The fields shared by one-off and recurring jobs.
-#[derive(Debug)]
-pub(crate) struct JobDraft {
-    /// The call, or why it is invalid.
-    call: Result<StoredCall, String>,
-    pub(crate) priority: Priority,
-    pub(crate) attempts: u32,
-    pub(crate) at: Option<SystemTime>,
-    fairness_key: Option<String>,
-    unique_key: Option<String>,
-}
-
-impl JobDraft {
-    pub(crate) fn new(call: impl TryInto<StoredCall, Error = StoreError>) -> Self {
-        let call = match nebula::extend::jobs::with_size_limit(MAX_CALL_BYTES, || call.try_into()) {
-            Ok(call) => call.map_err(|error| error.to_string()),
-            Err(length) => Err(too_large(length)),
-        };
-        Self {
-            call,
-            priority: Priority::default(),
-            attempts: DEFAULT_ATTEMPTS,
-            at: None,
-            fairness_key: None,
-            unique_key: None,
-        }
-    }
-
-    pub(crate) fn encode(self, queue: &Queue) -> Result<NewJob, JobsError> {
-        let settings = &queue.settings;
-        let mut call =
-            self.call.map_err(JobsError::Invalid)?.with_default_timeout(settings.default_timeout);
-        for header in &settings.inherited_headers {
-            call = call.with_inherited_header(header)?;
-        }
-        let from_header =
-            || Some(call.header(settings.fairness_header.as_ref()?).unwrap_or_default());
-        let fairness_key = self.fairness_key.as_deref().or_else(from_header);
-        let flow = Flow::new(call.service(), call.header(KEY_HEADER), fairness_key);
-        let tenant = settings.uniqueness_header.as_ref().and_then(|key| call.header(key));
-        let unique_key = self.unique_key.map(|key| scope_to_tenant(key, tenant)).transpose()?;
-        let encoded = codec::encode_checked(&call, Format::Cbor);
-        let encoded = encoded.map_err(|error| JobsError::Invalid(error.to_string()))?;
-        if encoded.len() > MAX_CALL_BYTES {
-            return Err(JobsError::Invalid(too_large(encoded.len())));
-        }
-        if call.timeout().is_zero() || self.attempts == 0 {
-            return Err(JobsError::Invalid(
-                "job timeout and attempts must be greater than zero".into(),
-            ));
-        }
-        let since_epoch = |at: SystemTime| at.duration_since(SystemTime::UNIX_EPOCH);
-        Ok(NewJob {
-            method: format!("{}.{}", call.service(), call.method()),
-            call: encoded.into(),
-            timeout: call.timeout(),
-            priority: self.priority,
-            max_attempts: self.attempts.min(MAX_ATTEMPTS),
-            ordering_key: None,
-            unique_key,
-            unique_for: Duration::ZERO,
-            is_debounced: false,
-            flow,
-            at: (self.at).map(|at| {
-                SystemTime::UNIX_EPOCH + clamp_to_millis(since_epoch(at).unwrap_or_default())
-            }),
-            after: Duration::ZERO,
-        })
-    }
-}
-
-/// Caps a duration, and rounds it down to whole milliseconds.
-pub(crate) fn clamp_to_millis(time: Duration) -> Duration {
-    Duration::from_millis(time.min(MAX_DURATION).as_millis() as u64)
-}
-
-pub(crate) fn check_name(subject: &str, name: &str) -> Result<(), JobsError> {
-    if name.is_empty() || name.len() > MAX_NAME_BYTES || name.contains('\0') {
-        let message =
-            format!("{subject} must be 1 to {MAX_NAME_BYTES} bytes long and contain no NUL byte");
-        return Err(JobsError::Invalid(message));
-    }
-    Ok(())
-}
-
-pub(crate) fn check_method(method: &str) -> Result<(), JobsError> {
-    check_name("method name", method)?;
-    match method.rsplit_once('.') {
-        Some((service, name)) if !service.is_empty() && !name.is_empty() => Ok(()),
-        _ => Err(JobsError::Invalid(format!(
-            "invalid method {method:?}: expected `Service.method`, such as `Mail.send`"
-        ))),
-    }
-}
 
 /// How a job is deduplicated by its unique key.
 #[derive(Clone, Copy, Eq, PartialEq)]
@@ -182,12 +40,6 @@ impl Uniqueness {
     }
 }
 
-fn scope_to_tenant(key: String, tenant: Option<&str>) -> Result<String, JobsError> {
-    let Some(tenant) = tenant else { return Ok(key) };
-    check_name("the header of `unique_by_header`", tenant)?;
-    Ok(format!("\x1ftenant {} {tenant} {key}", tenant.len()))
-}
-
 /// Builder for a background job. Await it to enqueue the job: see [`Jobs::add`](crate::Jobs::add).
 ///
 /// # Cancel safety
@@ -195,13 +47,13 @@ fn scope_to_tenant(key: String, tenant: Option<&str>) -> Result<String, JobsErro
 /// If the future is dropped, the job is stored either completely or not at all.
 #[must_use = "a job is not stored until it is awaited"]
 pub struct AddJob<'a> {
-    queue: &'a Queue,
+    pub(super) queue: &'a Queue,
     draft: JobDraft,
     after: Duration,
     key: Option<String>,
     unique_key: Option<(Uniqueness, String)>,
     unique_for: Option<Duration>,
-    transaction: Option<Transaction<'a>>,
+    pub(super) transaction: Option<Transaction<'a>>,
 }
 
 impl<'a> AddJob<'a> {
@@ -380,28 +232,29 @@ impl<'a> AddJob<'a> {
         Ok(AddJobs { queue, jobs: Ok(vec![job]), transaction })
     }
 
-    fn encode(self) -> Result<(NewJob, Option<Transaction<'a>>), JobsError> {
+    pub(super) fn encode(self) -> Result<(NewJob, Option<Transaction<'a>>), JobsError> {
         let Self { queue, mut draft, after, key, unique_key, unique_for, transaction } = self;
         key.as_deref().map_or(Ok(()), |key| check_name("ordering key", key))?;
         unique_key.as_ref().map_or(Ok(()), |(_, key)| check_name("unique key", key))?;
         if unique_key.is_none() && unique_for.is_some() {
             return Err(JobsError::Invalid("`unique_for` needs a key; add `.unique(key)`".into()));
         }
+
         let is_debounced = matches!(unique_key, Some((Uniqueness::Debounced, _)));
         if is_debounced && (key.is_some() || unique_for.is_some()) {
             let message = "`debounce` cannot be combined with `key` or `unique_for`; remove one";
             return Err(JobsError::Invalid(message.into()));
         }
+
         let actor = draft.call.as_ref().ok().and_then(|call| call.header(KEY_HEADER));
         draft.unique_key =
             unique_key.map(|(kind, key)| kind.stored_key(key, actor.unwrap_or_default()));
+
         let default_window = if is_debounced { Duration::ZERO } else { DEFAULT_UNIQUE_FOR };
         let unique_for = clamp_to_millis(unique_for.unwrap_or(default_window));
         let after = clamp_to_millis(after);
-        Ok((
-            NewJob { ordering_key: key, unique_for, is_debounced, after, ..draft.encode(queue)? },
-            transaction,
-        ))
+        let job = draft.encode(&queue.settings)?;
+        Ok((NewJob { ordering_key: key, unique_for, is_debounced, after, ..job }, transaction))
     }
 }
 
@@ -418,108 +271,8 @@ fn only<T>(mut results: Vec<T>) -> Result<T, JobsError> {
     results.pop().ok_or_else(|| JobsError::Unconfirmed("the statement returned no job id".into()))
 }
 
-/// Builder for a bulk insert. Await it to enqueue the jobs: see
-/// [`Jobs::add_all`](crate::Jobs::add_all).
-///
-/// # Cancel safety
-///
-/// If the future is dropped, either all jobs are stored or none.
-#[must_use = "jobs are not stored until they are awaited"]
-pub struct AddJobs<'a> {
-    queue: &'a Queue,
-    jobs: Result<Vec<NewJob>, JobsError>,
-    transaction: Option<Transaction<'a>>,
-}
-
-impl<'a> AddJobs<'a> {
-    pub(crate) fn new(queue: &'a Queue, jobs: &mut dyn Iterator<Item = AddJob<'a>>) -> Self {
-        let mut bytes = 0;
-        let encode = |(index, job): (usize, AddJob<'_>)| {
-            let invalid =
-                |reason: String| JobsError::Invalid(format!("job at index {index}: {reason}"));
-            if !std::ptr::eq(job.queue, queue) || job.transaction.is_some() {
-                let reason = "must be of the same `Jobs`, and `within` must be set on `add_all`";
-                return Err(invalid(reason.into()));
-            }
-            let (job, _) = job.encode().map_err(|error| invalid(error.to_string()))?;
-            bytes += job.call.len();
-            if index >= MAX_BULK_JOBS || bytes > MAX_BULK_BYTES {
-                return Err(invalid(format!(
-                    "`add_all` takes at most {MAX_BULK_JOBS} jobs and {} MiB; split the jobs",
-                    MAX_BULK_BYTES >> 20
-                )));
-            }
-            Ok(job)
-        };
-        Self { queue, jobs: jobs.enumerate().map(encode).collect(), transaction: None }
-    }
-
-    /// Enqueues the jobs in your own transaction: see [`AddJob::within`].
-    pub fn within(mut self, transaction: impl Into<Transaction<'a>>) -> Self {
-        self.transaction = Some(transaction.into());
-        self
-    }
-
-    /// Enqueues the jobs like `.await`, and returns the [outcome](AddJob::outcome) of each, in order.
-    ///
-    /// # Cancel safety
-    ///
-    /// If the future is dropped, either all jobs are stored or none.
-    pub async fn outcomes(self) -> Result<Vec<AddOutcome>, JobsError> {
-        let inserted = insert(self.queue, self.jobs?, self.transaction).boxed().await?;
-        outcomes(&self.queue.store, &inserted).boxed().await
-    }
-}
-
-impl<'a> IntoFuture for AddJobs<'a> {
-    type Output = Result<Vec<JobId>, JobsError>;
-    type IntoFuture = BoxFuture<'a, Self::Output>;
-
-    fn into_future(self) -> Self::IntoFuture {
-        Box::pin(async move {
-            let inserted = insert(self.queue, self.jobs?, self.transaction).await?;
-            Ok(inserted.iter().map(|job| job.id).collect())
-        })
-    }
-}
-
-async fn insert(
-    queue: &Queue,
-    jobs: Vec<NewJob>,
-    transaction: Option<Transaction<'_>>,
-) -> Result<Vec<Inserted>, JobsError> {
-    if jobs.is_empty() {
-        return Ok(Vec::new());
-    }
-    if let Some(store) = queue.store.postgres()
-        && jobs.iter().any(|job| job.unique_key.is_some())
-    {
-        store.require_functions().boxed().await?;
-    }
-    let jobs: Arc<[NewJob]> = jobs.into();
-    let inserted = match transaction {
-        None => queue.writer.add(&jobs).await?,
-        Some(transaction) => {
-            let (inserted, transaction) =
-                transaction.insert(&queue.store, &Vec::from_iter(jobs.iter())).await?;
-            queue.writer.notify_runners_on_commit(transaction);
-            inserted
-        }
-    };
-    for (job, _) in jobs.iter().zip(&inserted).filter(|(_, inserted)| inserted.is_new) {
-        metrics::added(queue, &job.method);
-    }
-    Ok(inserted)
-}
-
 impl fmt::Debug for AddJob<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("AddJob").field(&self.draft).finish()
-    }
-}
-
-impl fmt::Debug for AddJobs<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("AddJobs").field(&self.jobs.as_ref().map(Vec::len)).finish()
     }
 }

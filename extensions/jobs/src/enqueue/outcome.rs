@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use crate::JobId;
 use crate::error::JobsError;
-use crate::store::{Inserted, Store};
+use crate::id::JobId;
+use crate::store::Store;
+use crate::store::types::Inserted;
 
 /// The result of [`AddJob::outcome`](crate::AddJob::outcome).
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -23,7 +24,7 @@ pub(crate) async fn outcomes(
     store: &Store,
     inserted: &[Inserted],
 ) -> Result<Vec<AddOutcome>, JobsError> {
-    let duplicates = Vec::from_iter(inserted.iter().filter(|it| !it.is_new).map(|it| it.id));
+    let duplicates = Vec::from_iter(inserted.iter().filter(|job| !job.is_new).map(|job| job.id));
     let mut failed = BTreeSet::new();
     if !duplicates.is_empty() {
         // Any other error would promise that the insert had no effect.
@@ -31,6 +32,7 @@ pub(crate) async fn outcomes(
             |error| JobsError::Unconfirmed(format!("cannot look up the earlier job: {error}"));
         failed.extend(store.failed_among(&duplicates).await.map_err(unconfirmed)?);
     }
+
     let outcome = |&Inserted { id, is_new }: &Inserted| {
         if is_new {
             AddOutcome::Added(id)

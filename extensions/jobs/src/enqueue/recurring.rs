@@ -5,11 +5,13 @@ use std::time::{Duration, SystemTime};
 
 use futures_util::future::BoxFuture;
 
-use crate::JobId;
-use crate::enqueue::add::{JobDraft, Priority, check_name};
+use crate::enqueue::draft::JobDraft;
 use crate::error::JobsError;
-use crate::handle::Queue;
+use crate::id::JobId;
+use crate::policy::limits::check_name;
+use crate::policy::priority::Priority;
 use crate::policy::schedule::{Rule, Schedule};
+use crate::queue::Queue;
 
 const MIN_PERIOD: Duration = Duration::from_millis(100);
 
@@ -75,16 +77,16 @@ impl<'a> IntoFuture for AddRecurring<'a> {
                 Rule::Period(_) => {}
                 Rule::Cron { expression, .. } => check_name("cron expression", expression)?,
             }
-            let job = draft.encode(queue)?;
+
+            let job = draft.encode(&queue.settings)?;
             if let (Rule::Cron { .. }, Some(store)) = (&rule, queue.store.postgres()) {
                 store.require_cron_columns().await?;
             }
+
             let (now, stored_origin) = queue.store.now_and_schedule_origin(&name).await?;
-            let schedule = Schedule::replace(rule, job.at, stored_origin, now);
-            let id = queue
-                .store
-                .upsert_recurring(&name, &job, &schedule.map_err(JobsError::Invalid)?)
-                .await?;
+            let schedule =
+                Schedule::replace(rule, job.at, stored_origin, now).map_err(JobsError::Invalid)?;
+            let id = queue.store.upsert_recurring(&name, &job, &schedule).await?;
             queue.writer.notify_runners();
             Ok(id)
         })

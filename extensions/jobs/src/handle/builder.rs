@@ -5,29 +5,30 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use nebula::{Headers, Node};
+use nebula::Node;
 use tokio_postgres::Socket;
 use tokio_postgres::tls::{MakeTlsConnect, TlsConnect};
 
-use crate::enqueue::add::{check_method, check_name, clamp_to_millis};
 use crate::error::JobsError;
-use crate::handle::{Jobs, Queue};
+use crate::handle::Jobs;
 use crate::health::Health;
-use crate::policy::retry::Settings;
+use crate::metrics::Metrics;
+use crate::policy::limits::{check_name, clamp_to_millis};
+use crate::policy::settings::Settings;
+use crate::queue::Queue;
+use crate::queue::report;
 use crate::queue::writer::Writer;
 use crate::store::Store;
 use crate::store::postgres::connection::{Database, Transport};
-use crate::store::postgres::{PasswordSource, PostgresStore, report};
+use crate::store::postgres::{PasswordSource, PostgresStore};
 
 /// Maximum length of a queue name in bytes, the same as for a database name.
 const MAX_QUEUE_NAME_BYTES: usize = 63;
-const MAX_CONCURRENCY: usize = 4096;
-const MIN_LEASE: Duration = Duration::from_secs(2);
 
 pub(crate) enum Backend {
     Postgres(String),
     #[cfg(feature = "testing")]
-    Memory(crate::testing::MemoryStore),
+    Memory(crate::store::memory::SharedTable),
 }
 
 /// Builder for this node's queue options. Await it to connect: see [`Jobs::connect`].
@@ -260,35 +261,16 @@ impl JobsBuilder {
 
     async fn connect(self) -> Result<Jobs, JobsError> {
         let Self { node, backend, connector, password, schema, migrates, name, settings } = self;
-        let check = |is_valid, message: &str| {
-            if is_valid { Ok(()) } else { Err(JobsError::Invalid(message.to_owned())) }
-        };
-        check(
-            (1..=MAX_CONCURRENCY).contains(&settings.concurrency),
-            "`concurrency` must be 1 to 4096",
-        )?;
-        let shortest = settings.initial_backoff.min(settings.poll_interval);
-        check(shortest.as_millis() > 0, "`first_pause` and `poll_interval` must be at least 1 ms")?;
-        check(settings.lease >= MIN_LEASE, "`lease` must be at least 2 s")?;
-        check(settings.default_timeout.as_millis() > 0, "`default_timeout` must be at least 1 ms")?;
-        for (method, limit) in settings.method_limits.iter().chain(&settings.cluster_limits) {
-            check_method(method)?;
-            check(*limit > 0, "the concurrency of a method must be at least 1; use `pause` for 0")?;
-        }
-        let tenant_headers = settings.fairness_header.iter().chain(&settings.uniqueness_header);
-        for key in settings.inherited_headers.iter().chain(tenant_headers) {
-            let invalid = |error| JobsError::Invalid(format!("invalid header {key:?}: {error}"));
-            Headers::new().insert(key, "").map_err(invalid)?;
-        }
+        settings.validate()?;
         schema.as_deref().map_or(Ok(()), |schema| check_name("schema name", schema))?;
+
         let is_allowed = |c: char| c.is_ascii_alphanumeric() || c == '_' || c == '-';
-        let is_valid_name = |name: &str| {
-            (1..=MAX_QUEUE_NAME_BYTES).contains(&name.len()) && name.chars().all(is_allowed)
-        };
-        check(
-            name.as_deref().is_none_or(is_valid_name),
-            "queue name must be 1 to 63 ASCII letters, digits, `_` or `-`",
-        )?;
+        if let Some(name) = &name
+            && !((1..=MAX_QUEUE_NAME_BYTES).contains(&name.len()) && name.chars().all(is_allowed))
+        {
+            let message = "queue name must be 1 to 63 ASCII letters, digits, `_` or `-`";
+            return Err(JobsError::Invalid(message.into()));
+        }
 
         let health = Arc::new(Health::default());
         let (store, database, table_id) = match backend {
@@ -300,15 +282,19 @@ impl JobsBuilder {
                 (Store::Postgres(Box::new(store)), table.database, table.identity)
             }
             #[cfg(feature = "testing")]
-            Backend::Memory(store) => {
-                let table_id = store.identity();
-                (Store::Memory(store), "memory".to_owned(), table_id)
+            Backend::Memory(table) => {
+                let table_id = format!("{:p}", Arc::as_ptr(&table));
+                (Store::Memory(table), "memory".to_owned(), table_id)
             }
         };
+
         let name = name.unwrap_or_else(|| database.replace(|c| !is_allowed(c), "_"));
         let store = Arc::new(store);
         let writer = Writer::start(&node, &name, Arc::clone(&store));
-        let queue = Arc::new(Queue { node, name, table_id, settings, store, health, writer });
+        let metrics = Metrics::new(&node, &name);
+        let queue =
+            Arc::new(Queue { node, name, table_id, settings, store, health, metrics, writer });
+
         if queue.store.postgres().is_some() {
             report::register(&queue).await;
         }

@@ -13,17 +13,17 @@ use nebula::call::{StoreError, StoredCall};
 use nebula::{Call, Node, Service, ServiceHandle};
 
 use crate::admin::SERVICE_PREFIX;
-use crate::enqueue::add::{AddJob, AddJobs, JobDraft, check_name, clamp_to_millis};
+use crate::enqueue::add::AddJob;
+use crate::enqueue::bulk::AddJobs;
+use crate::enqueue::draft::JobDraft;
 use crate::enqueue::recurring::AddRecurring;
 use crate::error::JobsError;
 use crate::handle::builder::{Backend, JobsBuilder};
 use crate::handle::operate::AdminService;
-use crate::health::Health;
-use crate::policy::retry::Settings;
+use crate::policy::limits::{check_name, clamp_to_millis};
 use crate::policy::schedule::Rule;
-use crate::queue::writer::Writer;
+use crate::queue::Queue;
 use crate::runner::RunnerPlugin;
-use crate::store::Store;
 use crate::wire_keys::TABLE_ID_METADATA;
 
 /// A background job queue in Postgres. Clones are cheap and share their connections.
@@ -47,20 +47,6 @@ use crate::wire_keys::TABLE_ID_METADATA;
 /// ```
 #[derive(Clone)]
 pub struct Jobs(pub(crate) Arc<Queue>);
-
-/// The state that all clones of a `Jobs`, and its runner, share.
-pub(crate) struct Queue {
-    pub(crate) node: Node,
-    pub(crate) name: String,
-    /// Identifies the table. Runners announce it, so that tools notice if one queue name is used
-    /// for several tables.
-    pub(crate) table_id: String,
-    pub(crate) settings: Settings,
-    pub(crate) store: Arc<Store>,
-    /// The errors that are currently being retried, for `JobAdmin::problems`.
-    pub(crate) health: Arc<Health>,
-    pub(crate) writer: Writer,
-}
 
 impl Jobs {
     /// Connects to Postgres 13 or later when awaited, and creates or migrates the table
@@ -308,7 +294,7 @@ impl Jobs {
         Service::new(AdminService(self.clone()))
             .name(format!("{SERVICE_PREFIX}{name}"))
             .metadata(TABLE_ID_METADATA, table_id)
-            .plugin(RunnerPlugin(self.clone()))
+            .plugin(RunnerPlugin(Arc::clone(&self.0)))
     }
 
     /// Returns the name of the queue in the cluster.

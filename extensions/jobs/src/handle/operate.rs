@@ -5,11 +5,11 @@ use nebula::call::TraceContext;
 use nebula::codec::{self, Format};
 use nebula::extend::work::TRACEPARENT_HEADER;
 
-use crate::JobId;
 use crate::admin::{Change, Job, JobAdmin, JobCount, JobDetails, JobFilter, MAX_ROWS};
-use crate::enqueue::add::check_method;
 use crate::error::JobsError;
 use crate::handle::Jobs;
+use crate::id::JobId;
+use crate::policy::limits::check_method;
 use crate::queue::writer::JobsCancelled;
 
 /// The operations behind `nebula jobs`. Each method fails on a database error.

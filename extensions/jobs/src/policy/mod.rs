@@ -2,5 +2,8 @@
 
 pub(crate) mod flow;
 pub(crate) mod isolation;
+pub(crate) mod limits;
+pub(crate) mod priority;
 pub(crate) mod retry;
 pub(crate) mod schedule;
+pub(crate) mod settings;

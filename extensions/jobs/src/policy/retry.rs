@@ -2,7 +2,6 @@
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use nebula::CallError;
@@ -11,8 +10,9 @@ use nebula::call::{KEY_HEADER, Outcome as CallOutcome, StoredCall};
 use nebula_util::backoff::{Backoff, jitter};
 
 use super::isolation;
+use super::settings::Settings;
 use crate::current::{DISCARD, SNOOZE_PREFIX};
-use crate::enqueue::add::clamp_to_millis;
+use crate::policy::limits::clamp_to_millis;
 
 /// The time that a statement, and then a call or its cancellation, may take to arrive.
 pub(crate) const LEASE_MARGIN: Duration = Duration::from_secs(1);
@@ -27,39 +27,6 @@ pub(crate) const MIN_BUSY_BACKOFF: Duration = Duration::from_millis(50);
 const MAX_ERROR_BYTES: usize = 1024;
 /// The HTTP statuses that ask for a retry.
 const TRANSIENT_STATUSES: [u16; 5] = [408, 429, 502, 503, 504];
-
-#[derive(Clone, Debug)]
-pub(crate) struct Settings {
-    pub(crate) concurrency: usize,
-    pub(crate) method_limits: BTreeMap<String, usize>,
-    pub(crate) cluster_limits: BTreeMap<String, usize>,
-    pub(crate) default_timeout: Duration,
-    pub(crate) lease: Duration,
-    pub(crate) initial_backoff: Duration,
-    pub(crate) give_up_after: Duration,
-    pub(crate) poll_interval: Duration,
-    pub(crate) inherited_headers: Vec<String>,
-    pub(crate) fairness_header: Option<String>,
-    pub(crate) uniqueness_header: Option<String>,
-}
-
-impl Default for Settings {
-    fn default() -> Self {
-        Self {
-            concurrency: 256,
-            method_limits: BTreeMap::new(),
-            cluster_limits: BTreeMap::new(),
-            default_timeout: Duration::from_secs(1800),
-            lease: Duration::from_secs(15),
-            initial_backoff: Duration::from_secs(1),
-            give_up_after: Duration::from_secs(86_400),
-            poll_interval: Duration::from_secs(1),
-            inherited_headers: Vec::new(),
-            fairness_header: None,
-            uniqueness_header: None,
-        }
-    }
-}
 
 /// The lease of a job with this timeout, on a runner whose setting is `max_lease`.
 pub(crate) fn lease_for(timeout: Duration, max_lease: Duration) -> Duration {
@@ -103,11 +70,14 @@ impl Outcome {
         if decision == Some(DISCARD) {
             return Self::Discarded;
         }
-        if let Some(millis) = decision.and_then(|it| it.strip_prefix(SNOOZE_PREFIX)?.parse().ok()) {
+        if let Some(millis) =
+            decision.and_then(|text| text.strip_prefix(SNOOZE_PREFIX)?.parse().ok())
+        {
             return Self::Snoozed(clamp_to_millis(Duration::from_millis(millis)));
         }
+
         let Err(error) = result else { return Self::Done };
-        match (error, error.executed(), error.attempts().last().map(|it| &it.outcome)) {
+        match (error, error.executed(), error.attempts().last().map(|last| &last.outcome)) {
             (CallError::App(_) | CallError::Panicked { .. }, ..) => Self::Failed,
             (CallError::Overloaded { retry_after, .. }, Executed::No, _) => {
                 Self::Busy(*retry_after)
@@ -221,6 +191,7 @@ impl RetryHistory {
             Snoozed(_) | Rejected | Denied | Busy(_) | Released | Interrupted => false,
         };
         let attempts = self.attempts.saturating_sub(u32::from(!uses_attempt));
+
         let jittered = |backoff: Duration| Some(jitter(backoff, 0.25, 1.0 - random));
         let backoff = match outcome {
             Done | Discarded => None,
@@ -236,12 +207,14 @@ impl RetryHistory {
                 jittered(exponential_backoff(settings.initial_backoff, attempts))
             }
         };
+
         let failures = match outcome {
             Done => 0,
             Snoozed(_) | Busy(_) | Released | Interrupted => self.failures,
             _ if backoff.is_none() => self.failures.max(FAILING_THRESHOLD),
             _ => (self.failures + 1).min(i32::MAX as u32 / 2),
         };
+
         let finishes_run = is_recurring && backoff.is_none();
         let puts_on_hold = finishes_run && isolation::isolated_losses(losses) > 0;
         let attempts = if finishes_run { 0 } else { attempts };

@@ -8,6 +8,8 @@ use croner::parser::{CronParser, FixedTimeRule, Year};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 
+use super::limits::since_epoch;
+
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) enum Rule {
     Period(Duration),
@@ -59,14 +61,17 @@ impl Schedule {
         let was_postponed = stored_origin.is_some_and(|origin| origin > now);
         let origin = at.or(stored_origin.filter(|_| !was_postponed)).unwrap_or(now);
         let mut schedule = Self { rule, origin };
+
         // A start time that moves no run is not a postponement, which would drop an overdue run.
         if let Some(stored) = stored_origin.filter(|_| origin > now && !was_postponed) {
             let continued = Self { origin: stored, ..schedule.clone() };
-            if epoch_seconds(continued.next_after(now)?) == epoch_seconds(schedule.next_after(now)?)
+            if since_epoch(continued.next_after(now)?).as_secs()
+                == since_epoch(schedule.next_after(now)?).as_secs()
             {
                 schedule = continued;
             }
         }
+
         let next = schedule.next_after(now)?;
         Ok(ScheduleUpdate {
             schedule,
@@ -74,10 +79,6 @@ impl Schedule {
             due_if_changed: if starts_now && was_postponed { now } else { next },
         })
     }
-}
-
-fn epoch_seconds(time: SystemTime) -> u64 {
-    time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs()
 }
 
 fn next_match(expression: &str, time_zone: &str, after: SystemTime) -> Result<SystemTime, String> {
@@ -90,13 +91,16 @@ fn next_match(expression: &str, time_zone: &str, after: SystemTime) -> Result<Sy
              weekday`, such as `0 8 * * MON-FRI`"
         )
     })?;
+
     let zone =
         TimeZone::get(time_zone).ok().filter(|zone| !zone.is_unknown()).ok_or_else(|| {
             format!(
                 "unknown time zone {time_zone:?}; expected an IANA name such as `Europe/Berlin`"
             )
         })?;
-    let second = Timestamp::try_from(after).and_then(|it| Timestamp::from_second(it.as_second()));
+
+    let second =
+        Timestamp::try_from(after).and_then(|time| Timestamp::from_second(time.as_second()));
     let after = second.map_err(|error| error.to_string())?.to_zoned_datetime(zone);
     let next = cron.find_next_occurrence(&after, false);
     next.map(|next| {

@@ -6,7 +6,7 @@ use std::collections::btree_map::Entry;
 use macula::sync::Mutex;
 use tokio_util::sync::CancellationToken;
 
-use crate::store::NewJob;
+use crate::store::types::NewJob;
 
 /// A method and a unique key.
 type Key = (String, String);

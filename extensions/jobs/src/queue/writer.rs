@@ -24,7 +24,8 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::polled_keys::PolledKeys;
 use crate::error::JobsError;
-use crate::store::{InsertKind, Inserted, LOCK_NOT_AVAILABLE, NewJob, Store, TransactionId};
+use crate::store::Store;
+use crate::store::types::{InsertKind, Inserted, LOCK_NOT_AVAILABLE, NewJob, TransactionId};
 
 /// Maximum number of requests per statement, and of requests queued for the next statement.
 const MAX_BATCH: usize = 256;
@@ -95,14 +96,13 @@ struct Shared {
 
 impl Writer {
     pub(crate) fn start(node: &Node, queue: &str, store: Arc<Store>) -> Self {
-        let jobs_changed = Notify::new();
-        let transaction_opened = Notify::new();
         let shared = Arc::new(Shared {
             store,
-            jobs_changed,
+            jobs_changed: Notify::new(),
             open_transactions: Mutex::default(),
-            transaction_opened,
+            transaction_opened: Notify::new(),
         });
+
         let mut receivers = Vec::new();
         let kinds = [InsertKind::Batch, InsertKind::Isolated, InsertKind::Retry, InsertKind::Bulk];
         let queues = kinds.map(|kind| {
@@ -110,6 +110,7 @@ impl Writer {
             receivers.push((kind, receiver));
             sender
         });
+
         let worker = Arc::clone(&shared);
         let publisher = node.clone();
         let queue = queue.to_owned();
@@ -139,10 +140,12 @@ impl Writer {
                 let polled = timeout_at(deadline, done.cancelled()).await;
                 polled.discard("the last try returns the database's error");
             }
+
             let inserted = self.send(kind, Arc::clone(jobs)).await;
             if !is_lock_not_available(&inserted) || Instant::now() >= deadline {
                 return inserted;
             }
+
             if kind == InsertKind::Batch {
                 poll_guard = self.polled_keys.try_start_polling(jobs);
                 if poll_guard.is_some() {
@@ -193,13 +196,11 @@ impl Shared {
     async fn write(&self, kind: InsertKind, mut requests: mpsc::Receiver<Request>) {
         let mut deferred = None;
         loop {
-            let first = match deferred.take() {
-                Some(request) => request,
-                None => match requests.recv().await {
-                    Some(request) => request,
-                    None => return,
-                },
-            };
+            if deferred.is_none() {
+                deferred = requests.recv().await;
+            }
+            let Some(first) = deferred.take() else { return };
+
             let mut bytes = first.jobs[0].call.len();
             let is_unbatched = first.is_unbatched;
             let mut batch = vec![first];
@@ -212,6 +213,7 @@ impl Shared {
                 bytes += request.jobs[0].call.len();
                 batch.push(request);
             }
+
             while !batch.is_empty() {
                 batch = self.insert(kind, batch).await;
             }
@@ -222,6 +224,7 @@ impl Shared {
     async fn insert(&self, kind: InsertKind, mut batch: Vec<Request>) -> Vec<Request> {
         let jobs = Vec::from_iter(batch.iter().flat_map(|request| request.jobs.iter()));
         let mut inserted = self.store.insert(kind, &jobs).await.map(Vec::into_iter);
+
         let has_unique_key =
             |request: &Request| request.jobs.iter().any(|job| job.unique_key.is_some());
         let mut unaffected = Vec::new();
@@ -230,6 +233,7 @@ impl Shared {
         } else if is_lock_not_available(&inserted) && batch.iter().any(has_unique_key) {
             (batch, unaffected) = batch.into_iter().partition(has_unique_key);
         }
+
         for Request { jobs, reply, .. } in batch {
             let result = inserted.as_mut().map(|all| all.take(jobs.len()).collect());
             reply.send(result.map_err(|error| error.clone())).discard("the caller has left");

@@ -31,11 +31,10 @@ use super::leases::{Lease, LeaseLoss};
 use super::results::FinishedAttempt;
 use super::scheduler::{Providers as _, Slot};
 use crate::admin::DENIED_PREFIX;
-use crate::handle::Queue;
-use crate::metrics;
 use crate::policy::retry::{Outcome, sanitize_error};
 use crate::policy::schedule::Schedule;
-use crate::store::{AttemptResult, ClaimedJob};
+use crate::queue::Queue;
+use crate::store::types::{AttemptResult, ClaimedJob};
 
 /// The delay until the next run if this runner cannot evaluate a job's schedule, such as one with a
 /// newer time zone.
@@ -63,7 +62,7 @@ impl Attempt {
 
         let parent =
             call.as_ref().ok().and_then(|call| call.header(TRACEPARENT_HEADER)?.parse().ok());
-        let work = metrics::meter(queue, &self.slot.method).begin(WorkStart {
+        let work = queue.metrics.meter(&self.slot.method).begin(WorkStart {
             parent,
             root: None,
             key: Some(self.job.id.to_string()),
@@ -74,7 +73,7 @@ impl Attempt {
         // Catch panics, because the application's interceptors and metrics recorder run in this
         // task.
         let response = AssertUnwindSafe(async {
-            metrics::claimed(queue, self.job.overdue.as_secs_f64());
+            queue.metrics.claimed(self.job.overdue);
             match &call {
                 _ if self.job.history.is_exhausted() => {
                     (Outcome::Rejected, "the runner of the final attempt was lost".to_owned())
@@ -244,7 +243,7 @@ fn next_run(queue: &Queue, job: &ClaimedJob, schedule: &Schedule) -> SystemTime 
 /// Counts the finished attempt in the metrics, and logs it unless it has succeeded.
 fn report(queue: &Queue, method: &str, result: &AttemptResult) {
     let AttemptResult { id: job, error, verdict, next_run, .. } = result;
-    metrics::attempt_finished(queue, method, verdict.outcome.as_str());
+    queue.metrics.attempt_finished(method, verdict.outcome.as_str());
 
     let queue = &queue.name;
     match (verdict.outcome, verdict.backoff) {

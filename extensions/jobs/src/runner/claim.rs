@@ -15,10 +15,11 @@ use tokio::time::{Instant, sleep};
 use super::attempt::Attempt;
 use super::results::FinishedAttempt;
 use super::scheduler::{CONTENDED_DELAY, Providers};
-use super::{RETRY_DELAY, Runner, resume_panic};
+use super::{Runner, resume_panic};
 use crate::error::JobsError;
+use crate::policy::limits::RETRY_DELAY;
 use crate::policy::retry::lease_for;
-use crate::store::{Claim, QueueHeads, Quota};
+use crate::store::types::{Claim, QueueHeads, Quota};
 
 /// The heads of the queue serve several claims, but only for this long.
 const MAX_HEADS_AGE: Duration = Duration::from_millis(20);
@@ -65,6 +66,7 @@ impl Claimer {
         let Runner { queue, stop, has_capacity, has_work, .. } = &*runner;
         while !runner.is_stopping() {
             std::iter::from_fn(|| self.attempts.try_join_next()).for_each(resume_panic);
+
             let is_denied =
                 queue.node.mesh().authorize(queue.node.id(), Permission::RunJobs).is_err();
             if is_denied || queue.node.is_excluded() {
@@ -75,24 +77,24 @@ impl Claimer {
                 stop.run_until_cancelled(has_capacity.notified()).await;
                 continue;
             }
+
             let idle_time = self.step().await;
-            match &idle_time {
+            queue.record("claim jobs", &idle_time);
+            match idle_time {
                 Ok(None) => {}
                 Ok(Some(time)) => tokio::select! {
                     biased;
                     () = stop.cancelled() => {}
                     () = has_work.notified() => self.cached = None,
                     () = has_capacity.notified() => {}
-                    () = sleep(*time) => self.cached = None,
+                    () = sleep(time) => self.cached = None,
                 },
                 Err(_) => {
-                    queue.health.record(&queue.name, "claim jobs", &idle_time);
                     stop.run_until_cancelled(sleep(RETRY_DELAY)).await;
-                    continue;
                 }
             }
-            queue.health.record(&queue.name, "claim jobs", &idle_time);
         }
+
         while let Some(joined) = self.attempts.join_next().await {
             resume_panic(joined);
         }
@@ -103,20 +105,16 @@ impl Claimer {
         let runner = Arc::clone(&self.runner);
         let Runner { queue, scheduler, has_work, .. } = &*runner;
         let is_outdated = has_work.notified().now_or_never().is_some();
-        let cached =
-            self.cached.take().filter(|it| !is_outdated && it.fetched_at.elapsed() < MAX_HEADS_AGE);
-        let mut cached = match cached {
-            Some(cached) => cached,
-            None => {
-                let peeked = queue.store.peek_heads().await?;
-                CachedHeads {
-                    peeked,
-                    fetched_at: Instant::now(),
-                    has_served_claim: false,
-                    is_trimmed: false,
-                }
-            }
+        let mut cached = match self.cached.take() {
+            Some(cached) if !is_outdated && cached.fetched_at.elapsed() < MAX_HEADS_AGE => cached,
+            _ => CachedHeads {
+                peeked: queue.store.peek_heads().await?,
+                fetched_at: Instant::now(),
+                has_served_claim: false,
+                is_trimmed: false,
+            },
         };
+
         let heads = &mut cached.peeked.heads;
         let now = Instant::now();
         let plan = scheduler.lock().plan(heads, now - cached.fetched_at, now, &queue.node);
@@ -133,9 +131,15 @@ impl Claimer {
 
         let counts = self.claim(&plan.quotas).await?;
         for (quota, jobs) in plan.quotas.iter().zip(counts) {
-            scheduler.lock().record_claimed(quota, jobs, !cached.has_served_claim, Instant::now());
+            scheduler.lock().record_claimed(quota, jobs);
+            // If no earlier claim has used the heads, their due jobs cannot be claimed.
+            if jobs == 0 && !cached.has_served_claim {
+                scheduler.lock().record_blocked(quota, Instant::now());
+            }
             if jobs < quota.max_jobs {
-                heads.retain(|it| (&it.method, it.priority) != (&quota.method, quota.priority));
+                heads.retain(|head| {
+                    (&head.method, head.priority) != (&quota.method, quota.priority)
+                });
                 cached.is_trimmed = true;
             }
         }
@@ -159,6 +163,7 @@ impl Claimer {
             lease: queue.settings.lease,
             initial_backoff: queue.settings.initial_backoff,
         };
+
         let requested_at = Instant::now();
         let mut jobs = queue.store.claim(&claim).await?;
         jobs.sort_by_key(|job| (job.quota_index, std::cmp::Reverse(job.overdue), job.id));
@@ -168,6 +173,7 @@ impl Claimer {
         let mut scheduler = scheduler.lock();
         scheduler
             .record_claim_time(jobs.iter().map(|job| job.call.len()).sum(), now - requested_at);
+
         let attempts = Vec::from_iter(jobs.into_iter().map(|mut job| {
             counts[job.quota_index] += 1;
             let (slot, no_provider_for) =
@@ -180,6 +186,7 @@ impl Claimer {
             Attempt { job, slot, lease }
         }));
         drop(scheduler);
+
         for attempt in attempts {
             let runner = Arc::clone(&self.runner);
             let result_sender = self.result_sender.clone();

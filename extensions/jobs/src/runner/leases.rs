@@ -13,11 +13,11 @@ use nebula_util::discard::Discard as _;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::RETRY_DELAY;
-use crate::JobId;
-use crate::handle::Queue;
+use crate::id::JobId;
+use crate::policy::limits::RETRY_DELAY;
 use crate::policy::retry::LEASE_MARGIN;
-use crate::store::{Renewal, Token};
+use crate::queue::Queue;
+use crate::store::types::{Renewal, Token};
 
 /// How often the leases are examined.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
@@ -124,14 +124,16 @@ impl Leases {
             while self.held.lock().is_empty() {
                 self.added.notified().await;
             }
+
             let is_requested =
                 timeout(CHECK_INTERVAL, self.renewal_requested.notified()).await.is_ok();
             let mut due = Vec::from_iter(self.held.lock().values().cloned());
             if !is_requested && due.iter().all(|lease| lease.staleness() < Some(1.0)) {
                 continue;
             }
+
             // Leases that are nearly due join in, so that they stay in one batch.
-            due.retain(|lease| lease.staleness().is_some_and(|it| is_requested || it >= 0.5));
+            due.retain(|lease| lease.staleness().is_some_and(|age| is_requested || age >= 0.5));
             if !due.is_empty() {
                 self.renew(queue, &due).await;
             }
@@ -139,14 +141,16 @@ impl Leases {
     }
 
     async fn renew(&self, queue: &Queue, leases: &[Arc<Lease>]) {
-        let renewal = |it: &Arc<Lease>| Renewal { id: it.id, token: it.token, lease: it.duration };
+        let renewal =
+            |held: &Arc<Lease>| Renewal { id: held.id, token: held.token, lease: held.duration };
         let requested_at = Instant::now();
         self.is_waiting_for_database.store(true, Relaxed);
         let renewed = queue.store.renew(&Vec::from_iter(leases.iter().map(renewal))).await;
-        queue.health.record(&queue.name, "renew leases", &renewed);
+        queue.record("renew leases", &renewed);
         let Ok(renewed) = renewed.map(HashMap::<Token, bool>::from_iter) else {
             return sleep(RETRY_DELAY).await;
         };
+
         for lease in leases {
             if let Some(is_valid) = renewed.get(&lease.token) {
                 *lease.renewed_at.lock() = is_valid.then_some(requested_at);

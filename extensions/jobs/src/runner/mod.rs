@@ -34,12 +34,10 @@ use tokio_util::task::AbortOnDropHandle;
 use self::claim::Claimer;
 use self::leases::Leases;
 use self::scheduler::Scheduler;
-use crate::handle::{Jobs, Queue};
-use crate::metrics;
+use crate::policy::limits::RETRY_DELAY;
+use crate::queue::Queue;
 use crate::queue::writer::{JobsCancelled, JobsChanged};
 
-/// Retry delay after a database error.
-pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// The maximum time that is reserved at the end of the grace period for releasing unfinished jobs.
 const MAX_RELEASE_TIME: Duration = Duration::from_secs(1);
 /// How long after the grace period a runner may still try to store results.
@@ -55,7 +53,7 @@ const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(30);
 const REPAIR_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Runs jobs for the lifetime of its service.
-pub(crate) struct RunnerPlugin(pub(crate) Jobs);
+pub(crate) struct RunnerPlugin(pub(crate) Arc<Queue>);
 
 #[plugin]
 impl Plugin for RunnerPlugin {
@@ -64,7 +62,7 @@ impl Plugin for RunnerPlugin {
     }
 
     async fn start(&self, _: &Host) -> nebula::Result<Children> {
-        let queue = Arc::clone(&self.0.0);
+        let queue = Arc::clone(&self.0);
         let grace = queue.node.remaining_grace().saturating_add(STOP_MARGIN);
         let run = move |stop| run(Arc::clone(&queue), stop).boxed();
         Ok(Children::new().child("runner", Restart::OnFailure, run).grace(grace))
@@ -225,8 +223,9 @@ impl Runner {
         let mut backlogs;
         loop {
             let started = Instant::now();
-            backlogs = metrics::report_counts(&self.queue).await;
-            self.queue.health.record(&self.queue.name, "count jobs", &backlogs);
+            let counts = self.queue.store.counts().await;
+            backlogs = counts.map(|counts| self.queue.metrics.report_counts(&counts));
+            self.queue.record("count jobs", &backlogs);
             sleep((started.elapsed() * SCAN_PAUSE_FACTOR).clamp(MIN_COUNT_INTERVAL, max_interval))
                 .await;
         }
@@ -238,13 +237,13 @@ impl Runner {
     /// stranded if it has waiting jobs, but none has the turn. That cannot happen in the in-memory
     /// store.
     async fn repair_turns(&self) {
-        let Queue { name, store, health, .. } = &*self.queue;
+        let Queue { name, store, .. } = &*self.queue;
         let Some(store) = store.postgres() else { return };
         let mut cursor = None;
         loop {
             let started = Instant::now();
             let scan = store.repair_turns(cursor.as_deref().unwrap_or_default()).await;
-            health.record(name, "repair blocked ordering keys", &scan);
+            self.queue.record("repair blocked ordering keys", &scan);
             let Ok(scan) = scan else {
                 sleep(10 * RETRY_DELAY).await;
                 continue;
@@ -272,7 +271,6 @@ impl Runner {
 
     /// Periodically checks the configured limits, and deletes expired unique keys. Never returns.
     async fn maintain(&self) {
-        let Queue { name, store, health, .. } = &*self.queue;
         let mut warned_methods = BTreeSet::new();
         loop {
             self.warn_of_unknown_methods(&mut warned_methods);
@@ -280,9 +278,9 @@ impl Runner {
 
             let mut has_more = Ok(true);
             while has_more == Ok(true) {
-                has_more = store.purge_unique_keys().await;
+                has_more = self.queue.store.purge_unique_keys().await;
             }
-            health.record(name, "delete expired unique keys", &has_more);
+            self.queue.record("delete expired unique keys", &has_more);
         }
     }
 }

@@ -10,11 +10,11 @@ use std::time::Duration;
 use tokio::sync::{Mutex, mpsc};
 use tokio::time::{Instant, sleep, timeout_at};
 
+use super::Runner;
 use super::scheduler::Slot;
-use super::{RETRY_DELAY, Runner};
 use crate::error::JobsError;
-use crate::metrics;
-use crate::store::AttemptResult;
+use crate::policy::limits::RETRY_DELAY;
+use crate::store::types::AttemptResult;
 
 const MAX_BATCH: usize = 256;
 /// Results that the database keeps rejecting for this long are dropped, and their jobs run again.
@@ -47,6 +47,7 @@ impl Runner {
             } else {
                 timeout_at(retry_at, receive).await == Ok(0)
             };
+
             if !batch.is_empty() && self.store(connection_index, &batch).await.is_err() {
                 rejected.append(&mut batch);
             }
@@ -79,7 +80,7 @@ impl Runner {
                 outcome = Err(error);
             }
         }
-        self.queue.health.record(&self.queue.name, "store the result of a job", &outcome);
+        self.queue.record("store the result of a job", &outcome);
         rejected
     }
 
@@ -95,22 +96,25 @@ impl Runner {
         let is_outage = |stored: &Result<usize, JobsError>| {
             stored.as_ref().is_err_and(|error| !matches!(error, JobsError::Refused { .. }))
         };
+
         let mut stored = queue.store.finish(connection_index, &results).await;
         if is_outage(&stored) {
-            self.scheduler.lock().set_stalled(true);
+            self.scheduler.lock().stalled_writes += 1;
             let mut is_last_try = false;
             while is_outage(&stored) && !is_last_try {
-                queue.health.record(&queue.name, STORE_RESULTS_ACTIVITY, &stored);
+                queue.record(STORE_RESULTS_ACTIVITY, &stored);
                 is_last_try = self.stop.is_cancelled();
                 sleep(RETRY_DELAY).await;
                 stored = queue.store.finish(connection_index, &results).await;
             }
+
             if !is_outage(&stored) {
-                queue.health.record(&queue.name, STORE_RESULTS_ACTIVITY, &Ok::<_, JobsError>(()));
+                queue.record(STORE_RESULTS_ACTIVITY, &Ok::<_, JobsError>(()));
             }
-            self.scheduler.lock().set_stalled(false);
+            self.scheduler.lock().stalled_writes -= 1;
             self.has_capacity.notify_one();
         }
+
         match stored {
             Err(error @ JobsError::Refused { .. }) => return Err(error),
             Err(error) => self.drop_results(attempts, &error),
@@ -124,7 +128,7 @@ impl Runner {
                         ends = stale,
                         "discarding stale results: jobs were reclaimed before their attempts finished"
                     );
-                    metrics::stale_results(queue, stale);
+                    queue.metrics.stale_results(stale as u64);
                 }
             }
         }

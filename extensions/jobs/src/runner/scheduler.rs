@@ -12,6 +12,8 @@
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
+mod plan;
+
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
@@ -21,10 +23,11 @@ use nebula::extend::jobs::ConcurrencyLimits;
 use nebula_util::backoff::Backoff;
 use tokio::time::Instant;
 
-use crate::enqueue::add::Priority;
 use crate::policy::isolation;
-use crate::policy::retry::{MIN_BUSY_BACKOFF, Outcome, Settings};
-use crate::store::{ClaimedJob, Head, Quota};
+use crate::policy::priority::Priority;
+use crate::policy::retry::{MIN_BUSY_BACKOFF, Outcome};
+use crate::policy::settings::Settings;
+use crate::store::types::{ClaimedJob, Quota};
 
 /// Delay when a due job could not be claimed, usually because another runner is claiming it.
 /// Postgres has no notification for the release of a row lock.
@@ -39,21 +42,12 @@ const FAILURE_WEIGHT: u8 = 8;
 const RETRY_BUDGET_THRESHOLD: u8 = 64;
 /// Polling interval while ordinary calls use up the capacity of a local service.
 const SATURATED_DELAY: Duration = Duration::from_millis(50);
-/// After this time without capacity, one job queues with the ordinary calls, so it cannot starve.
-const MAX_SATURATED_WAIT: Duration = Duration::from_secs(1);
 /// Maximum interval between the jobs that probe a method without a provider.
 const MAX_PROBE_INTERVAL: Duration = Duration::from_secs(1);
-/// A quota starts at this size and grows while it is filled. A small quota leaves slots for other
-/// methods if this one has only a few due jobs.
-const MIN_BATCH: usize = 4;
 /// Range of the size of the calls of a claim.
 const CLAIM_BYTES_RANGE: (usize, usize) = (256 << 10, 32 << 20);
 /// Claims are sized to take about this long, which is how long they delay an urgent job.
 const TARGET_CLAIM_TIME: Duration = Duration::from_millis(200);
-/// A method counts as mostly rejected once its rejections outnumber its runs by this many.
-const REJECTION_THRESHOLD: u8 = 100;
-/// Idle methods are forgotten once this many are known.
-const MAX_IDLE_METHODS: usize = 1024;
 
 /// What the scheduler needs to know about the cluster. Methods are named as in `Mail.send`.
 pub(super) trait Providers {
@@ -107,23 +101,6 @@ impl MethodState {
     }
 }
 
-#[derive(Debug, Default)]
-pub(super) struct Plan {
-    pub(super) quotas: Vec<Quota>,
-    /// When to plan again, unless a job finishes or is enqueued first.
-    pub(super) retry_in: Option<Duration>,
-}
-
-impl Plan {
-    fn retry_within(&mut self, delay: Duration) {
-        self.retry_in = Some(self.retry_in.map_or(delay, |earlier| earlier.min(delay)));
-    }
-
-    fn jobs(&self, is_counted: impl Fn(&Quota) -> bool) -> usize {
-        self.quotas.iter().filter(|quota| is_counted(quota)).map(|quota| quota.max_jobs).sum()
-    }
-}
-
 #[derive(Debug)]
 pub(super) struct Scheduler {
     settings: Settings,
@@ -133,7 +110,7 @@ pub(super) struct Scheduler {
     round_robin_counter: u64,
     claim_bytes: usize,
     /// The number of result statements that wait for the database to recover.
-    stalled_writes: usize,
+    pub(super) stalled_writes: usize,
 }
 
 fn service_of(method: &str) -> &str {
@@ -142,15 +119,13 @@ fn service_of(method: &str) -> &str {
 
 impl Scheduler {
     pub(super) fn new(settings: Settings) -> Self {
-        let methods = BTreeMap::new();
-        let claim_bytes = 4 * CLAIM_BYTES_RANGE.0;
         Self {
             settings,
-            methods,
+            methods: BTreeMap::new(),
             in_flight: 0,
             suspect_weight: 0,
             round_robin_counter: 0,
-            claim_bytes,
+            claim_bytes: 4 * CLAIM_BYTES_RANGE.0,
             stalled_writes: 0,
         }
     }
@@ -158,11 +133,6 @@ impl Scheduler {
     /// False while results are stuck, because their jobs would be claimed again.
     pub(super) fn can_claim(&self) -> bool {
         self.stalled_writes == 0 && self.in_flight < self.settings.concurrency
-    }
-
-    pub(super) fn set_stalled(&mut self, is_stalled: bool) {
-        self.stalled_writes =
-            if is_stalled { self.stalled_writes + 1 } else { self.stalled_writes - 1 };
     }
 
     pub(super) fn suspect_budget(&self) -> u32 {
@@ -173,199 +143,33 @@ impl Scheduler {
         self.claim_bytes
     }
 
-    /// Plans a claim from heads that are `age` old.
-    pub(super) fn plan(
-        &mut self,
-        heads: &[Head],
-        age: Duration,
-        now: Instant,
-        providers: &impl Providers,
-    ) -> Plan {
-        if self.methods.len() > MAX_IDLE_METHODS + 2 * heads.len() + self.in_flight {
-            self.methods.retain(|_, state| state.total_in_flight() > 0);
-        }
-        let mut plan = Plan::default();
-        let mut due = Vec::new();
-        for head in heads {
-            let state = self.methods.entry(Arc::clone(&head.method)).or_default();
-            if state.no_provider.is_some() && providers.provider_count(&head.method) > 0 {
-                state.no_provider = None;
-                state.delayed_until = None;
-            }
-            let due_in = Duration::try_from_secs_f64(head.due_in.max(0.0)).unwrap_or(Duration::MAX);
-            let blocked_until = state.blocked[head.priority.index()].map(|(_, until)| until);
-            let delay =
-                state.delayed_until.max(blocked_until).map(|until| until - now).unwrap_or_default();
-            match delay.max(due_in.saturating_sub(age)) {
-                Duration::ZERO => {
-                    let priority_index = head.priority.index();
-                    due.push((
-                        (
-                            state.deprioritized[priority_index],
-                            priority_index,
-                            state.total_in_flight(),
-                            state.last_served,
-                        ),
-                        head,
-                    ))
-                }
-                wait => plan.retry_within(wait),
-            }
-        }
-        due.sort_by(|a, b| a.0.cmp(&b.0).then(a.1.due_in.total_cmp(&b.1.due_in)));
-        // A method without capacity must not count when the slots are divided.
-        due.retain(|(_, head)| self.capacity(&head.method, &mut plan, now, providers).0 > 0);
-        for (index, (_, head)) in due.iter().enumerate() {
-            let competing_heads =
-                due[index..].iter().take_while(|it| it.1.priority == head.priority).count();
-            let (capacity, cluster_limit) = self.capacity(&head.method, &mut plan, now, providers);
-            let jobs = capacity.min(self.fair_share(head, competing_heads, &plan));
-            if jobs > 0 {
-                let method = Arc::clone(&head.method);
-                let priority = head.priority;
-                let is_mostly_rejected =
-                    self.methods[&method].rejection_score >= REJECTION_THRESHOLD;
-                let max_retries = self.remaining_retry_budget(&method);
-                plan.quotas.push(Quota {
-                    method,
-                    priority,
-                    max_jobs: jobs,
-                    cluster_limit,
-                    is_mostly_rejected,
-                    max_retries,
-                });
-            }
-        }
-        if !plan.quotas.is_empty() {
-            self.methods.values_mut().for_each(|state| state.deprioritized = [false; 3]);
-        }
-        plan
-    }
-
-    /// Whether the user allows the method to take all slots.
-    fn may_use_all_slots(&self, method: &str) -> bool {
-        self.settings
-            .method_limits
-            .get(method)
-            .is_some_and(|limit| *limit >= self.settings.concurrency)
-    }
-
-    /// What is left of the method's retry budget, if it has one.
-    fn remaining_retry_budget(&self, method: &str) -> Option<usize> {
-        let state = &self.methods[method];
-        (state.failure_score >= RETRY_BUDGET_THRESHOLD && !self.may_use_all_slots(method))
-            .then(|| self.settings.concurrency.div_ceil(4).saturating_sub(state.retries_in_flight))
-    }
-
-    /// How many of the free slots `head` gets, if `competing_heads`, itself included, are waiting.
-    fn fair_share(&self, head: &Head, competing_heads: usize, plan: &Plan) -> usize {
-        let concurrency = self.settings.concurrency;
-        let state = &self.methods[&head.method];
-        let may_use_all_slots = self.may_use_all_slots(&head.method);
-        let reserve =
-            if may_use_all_slots || concurrency < 4 { 0 } else { concurrency.div_ceil(8) };
-        let free = concurrency.saturating_sub(self.in_flight + plan.jobs(|_| true));
-        let unreserved = free.saturating_sub(reserve);
-        // Less urgent jobs do not count, so an urgent job can pass slow jobs of its own method.
-        let method_jobs = state.in_flight[..=head.priority.index()].iter().sum::<usize>()
-            + plan.jobs(|quota| quota.method == head.method)
-            + unreserved;
-        // A job gets a reserved slot if its method has fewer jobs than a quarter of the free slots.
-        let reserved = (free - unreserved).saturating_sub(4 * method_jobs).div_ceil(5);
-        // At most half of the slots, so that the database finds the next jobs while these run.
-        let batch_size = state.batch_size.max(MIN_BATCH).min(concurrency.div_ceil(2));
-        (unreserved + reserved).div_ceil(competing_heads).min(batch_size)
-    }
-
-    /// How many more jobs the method's limits allow on this runner, and its cluster-wide limit.
-    fn capacity(
-        &mut self,
-        method: &Arc<str>,
-        plan: &mut Plan,
-        now: Instant,
-        providers: &impl Providers,
-    ) -> (usize, Option<usize>) {
-        let state = &self.methods[method];
-        let planned = plan.jobs(|quota| quota.method == *method);
-        let method_jobs = state.total_in_flight() + planned;
-        let remaining =
-            |limit: Option<usize>, used| limit.map_or(usize::MAX, |it| it.saturating_sub(used));
-        let mut capacity =
-            remaining(self.settings.method_limits.get(&**method).copied(), method_jobs);
-        let cluster_limit = self.settings.cluster_limits.get(&**method).copied();
-        capacity = capacity.min(remaining(cluster_limit, method_jobs));
-        // Once its jobs are to fail, a method without a provider is no longer probed job by job.
-        let is_probed =
-            state.no_provider.is_some() && state.no_provider_for(now) < self.settings.give_up_after;
-        if is_probed || state.limits.is_none() {
-            capacity = capacity.min(remaining(Some(1), method_jobs));
-        }
-        let spare = providers.spare_capacity(method);
-        let limits = state.limits.unwrap_or_default();
-        if limits.is_unlimited() && spare.is_none_or(|spare| spare.is_unlimited()) {
-            return (capacity, cluster_limit);
-        }
-
-        let is_sibling = |other: &str| service_of(other) == service_of(method);
-        let siblings = || self.methods.iter().filter(|it| is_sibling(it.0)).map(|it| it.1);
-        let service_planned = plan.jobs(|quota| is_sibling(&quota.method));
-        let service_jobs =
-            siblings().map(MethodState::total_in_flight).sum::<usize>() + service_planned;
-        let nodes = providers.provider_count(method).max(1);
-        let total = |limit: Option<u32>| limit.map(|limit| (limit as usize).saturating_mul(nodes));
-        capacity = capacity
-            .min(remaining(total(limits.method), method_jobs))
-            .min(remaining(total(limits.service), service_jobs));
-        let Some(spare) = spare else {
-            // All runners call the same providers, so they share their capacity.
-            let limits = [cluster_limit, total(limits.method), total(limits.service)];
-            return (capacity, limits.into_iter().flatten().min());
-        };
-
-        let service_starting = siblings().map(|it| it.starting).sum::<usize>() + service_planned;
-        let mut free = remaining(spare.method.map(|it| it as usize), state.starting + planned)
-            .min(remaining(spare.service.map(|it| it as usize), service_starting));
-        let since = &mut self.methods.entry(Arc::clone(method)).or_default().saturated_since;
-        if free > 0 || method_jobs > 0 || capacity == 0 {
-            *since = None;
-        } else if now - *since.get_or_insert(now) >= MAX_SATURATED_WAIT {
-            free = 1;
-        }
-        if free == 0 && capacity > 0 {
-            plan.retry_within(SATURATED_DELAY);
-        }
-        (capacity.min(free), cluster_limit)
-    }
-
-    /// Records that a quota got `jobs` jobs. `has_fresh_heads` says that no earlier claim has used the
-    /// heads, so a quota without jobs means that its due jobs cannot be claimed.
-    pub(super) fn record_claimed(
-        &mut self,
-        quota: &Quota,
-        jobs: usize,
-        has_fresh_heads: bool,
-        now: Instant,
-    ) {
+    /// Records that a quota got `jobs` jobs.
+    pub(super) fn record_claimed(&mut self, quota: &Quota, jobs: usize) {
         self.round_robin_counter += 1;
         let state = self.methods.entry(Arc::clone(&quota.method)).or_default();
         state.batch_size =
             if jobs < quota.max_jobs { jobs } else { state.batch_size.max(4 * jobs) };
-        let blocked = &mut state.blocked[quota.priority.index()];
         if jobs > 0 {
             state.last_served = self.round_robin_counter;
-            *blocked = None;
-        } else if has_fresh_heads {
-            let claims = blocked.map_or(0, |(claims, _)| claims);
-            let is_limited = quota.cluster_limit.is_some();
-            let delay =
-                if is_limited { CLUSTER_LIMIT_DELAY } else { BLOCKED_BACKOFF.delay(claims) };
-            *blocked = Some((claims.saturating_add(1), now + delay));
+            state.blocked[quota.priority.index()] = None;
         }
+    }
+
+    /// Records that none of a quota's due jobs could be claimed.
+    pub(super) fn record_blocked(&mut self, quota: &Quota, now: Instant) {
+        let state = self.methods.entry(Arc::clone(&quota.method)).or_default();
+        let blocked = &mut state.blocked[quota.priority.index()];
+        let claims = blocked.map_or(0, |(claims, _)| claims);
+        let is_limited = quota.cluster_limit.is_some();
+        let delay = if is_limited { CLUSTER_LIMIT_DELAY } else { BLOCKED_BACKOFF.delay(claims) };
+        *blocked = Some((claims.saturating_add(1), now + delay));
     }
 
     /// Shortens the backoff of blocked methods, because a job was enqueued.
     pub(super) fn record_enqueued(&mut self, now: Instant) {
-        for (_, until) in self.methods.values_mut().flat_map(|it| it.blocked.iter_mut().flatten()) {
+        for (_, until) in
+            self.methods.values_mut().flat_map(|state| state.blocked.iter_mut().flatten())
+        {
             *until = (*until).min(now + SATURATED_DELAY);
         }
     }
@@ -387,19 +191,20 @@ impl Scheduler {
         job: &ClaimedJob,
         now: Instant,
     ) -> (Slot, Duration) {
-        let method = Arc::clone(&quota.method);
-        let priority = quota.priority;
-        let state = self.methods.entry(Arc::clone(&method)).or_default();
-        state.in_flight[priority.index()] += 1;
-        state.starting += 1;
+        let slot = Slot {
+            method: Arc::clone(&quota.method),
+            priority: quota.priority,
+            suspect_weight: job.history.suspect_weight(),
+            is_retry: job.history.attempts > 1,
+        };
         self.in_flight += 1;
-        self.suspect_weight += job.history.suspect_weight();
-        let is_retry = job.history.attempts > 1;
-        state.retries_in_flight += usize::from(is_retry);
-        (
-            Slot { method, priority, suspect_weight: job.history.suspect_weight(), is_retry },
-            state.no_provider_for(now),
-        )
+        self.suspect_weight += slot.suspect_weight;
+
+        let state = self.methods.entry(Arc::clone(&slot.method)).or_default();
+        state.in_flight[slot.priority.index()] += 1;
+        state.starting += 1;
+        state.retries_in_flight += usize::from(slot.is_retry);
+        (slot, state.no_provider_for(now))
     }
 
     /// Records that a job is about to make its call. Returns whether this allows more claims.
@@ -440,6 +245,7 @@ impl Scheduler {
     pub(super) fn release(&mut self, slot: &Slot, outcome: Outcome) {
         self.in_flight -= 1;
         self.suspect_weight -= slot.suspect_weight;
+
         // The job's actor is now free for all methods of its service.
         let service = service_of(&slot.method);
         let from_service =
@@ -450,6 +256,7 @@ impl Scheduler {
         let Some(state) = self.methods.get_mut(&slot.method) else { return };
         state.in_flight[slot.priority.index()] -= 1;
         state.retries_in_flight -= usize::from(slot.is_retry);
+
         state.failure_score = match outcome {
             Outcome::Done => state.failure_score.saturating_sub(1),
             Outcome::Failed | Outcome::TimedOut => {
@@ -457,6 +264,7 @@ impl Scheduler {
             }
             _ => state.failure_score,
         };
+
         if !matches!(outcome, Outcome::Rejected | Outcome::Denied | Outcome::Busy(_)) {
             state.rejection_score = state.rejection_score.saturating_sub(1);
             state.no_provider = None;
@@ -475,6 +283,7 @@ mod tests {
 
     use super::*;
     use crate::policy::retry::RetryHistory;
+    use crate::store::types::Head;
 
     struct Remote;
 
@@ -519,7 +328,7 @@ mod tests {
                 return slots;
             }
             for quota in quotas {
-                scheduler.record_claimed(&quota, quota.max_jobs, true, now);
+                scheduler.record_claimed(&quota, quota.max_jobs);
                 for _ in 0..quota.max_jobs {
                     let (slot, _) = scheduler.acquire_slot(&quota, &job, now);
                     scheduler.record_started(&slot, None);
@@ -549,7 +358,7 @@ mod tests {
                 let methods = Vec::from_iter((0..5).filter(|_| random.random()));
                 slots.extend(fill(&mut scheduler, &methods));
                 let slots_for =
-                    |n| slots.iter().filter(|it| *it.method == format!("S.m{n}")).count();
+                    |n| slots.iter().filter(|slot| *slot.method == format!("S.m{n}")).count();
                 assert!(slots.len() <= concurrency && slots_for(0) <= limit, "seed {seed}");
                 let is_served = methods.iter().all(|n| slots_for(*n) > 0);
                 assert!(is_served || slots.len() == concurrency, "seed {seed}");

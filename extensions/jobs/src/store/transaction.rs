@@ -3,8 +3,9 @@
 use std::fmt;
 
 use crate::error::JobsError;
+use crate::store::Store;
 use crate::store::postgres::insert::Executor;
-use crate::store::{Inserted, NewJob, Store, TransactionId};
+use crate::store::types::{Inserted, NewJob, TransactionId};
 
 /// An application's database transaction, for [`AddJob::within`](crate::AddJob::within).
 ///
@@ -20,7 +21,7 @@ pub(crate) enum Driver<'a> {
     #[cfg(feature = "sqlx")]
     Sqlx(&'a mut sqlx::PgConnection),
     #[cfg(feature = "testing")]
-    Memory(&'a crate::testing::MemoryTransaction),
+    Memory(&'a super::memory::SharedTable, TransactionId),
 }
 
 impl Transaction<'_> {
@@ -38,10 +39,10 @@ impl Transaction<'_> {
                 store.insert_on(Executor::Sqlx(connection), jobs, None).await
             }
             #[cfg(feature = "testing")]
-            (Store::Memory(store), Driver::Memory(transaction))
-                if transaction.belongs_to(store) =>
+            (Store::Memory(table), Driver::Memory(owner, id))
+                if std::sync::Arc::ptr_eq(table, owner) =>
             {
-                transaction.insert(jobs)
+                Ok((table.lock().stage(id, jobs)?, id))
             }
             #[cfg(feature = "testing")]
             _ => Err(JobsError::Invalid(

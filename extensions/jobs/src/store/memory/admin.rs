@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::SystemTime;
 
 use super::table::{Row, Table, epoch_millis};
-use crate::JobId;
 use crate::admin::{Change, Job, JobCount, JobFilter, JobState, MAX_ROWS};
 use crate::error::JobsError;
+use crate::id::JobId;
 use crate::policy::retry::FAILING_THRESHOLD;
 use crate::policy::schedule::Rule;
-use crate::store::{CANCELLED_BY_OPERATOR, MAX_LEASE_AFTER_CANCEL, StoredJob};
+use crate::store::types::{CANCELLED_BY_OPERATOR, MAX_LEASE_AFTER_CANCEL, StoredJob};
 
 impl Table {
     /// Each job with its encoded call.
@@ -106,7 +106,8 @@ impl Row {
     }
 
     fn to_job(&self, now: SystemTime) -> Job {
-        let (period_ms, cron, time_zone) = match self.schedule.clone().map(|it| it.rule) {
+        let (period_ms, cron, time_zone) = match self.schedule.clone().map(|schedule| schedule.rule)
+        {
             None => (None, None, None),
             Some(Rule::Period(period)) => (Some(period.as_millis() as i64), None, None),
             Some(Rule::Cron { expression, time_zone }) => (None, Some(expression), Some(time_zone)),
@@ -126,7 +127,11 @@ impl Row {
             added_ms: epoch_millis(self.added),
             due_ms: epoch_millis(self.due),
             runner: self.runner.clone(),
-            error: self.log.front().map(|last| last.error.clone()).filter(|it| !it.is_empty()),
+            error: self
+                .log
+                .front()
+                .map(|last| last.error.clone())
+                .filter(|error| !error.is_empty()),
         }
     }
 
@@ -152,8 +157,10 @@ impl Row {
                 self.failed = self.name.is_none();
                 self.attempts = if self.failed { self.attempts } else { 0 };
                 self.lease = self.lease.map(|lease| lease.min(now + MAX_LEASE_AFTER_CANCEL));
-                let periodic =
-                    self.schedule.as_ref().filter(|it| matches!(it.rule, Rule::Period(_)));
+                let periodic = self
+                    .schedule
+                    .as_ref()
+                    .filter(|schedule| matches!(schedule.rule, Rule::Period(_)));
                 let next_run = periodic.and_then(|schedule| schedule.next_after(now).ok());
                 self.due = self.revoked_token.and(self.lease.max(next_run)).unwrap_or(self.due);
             }

@@ -4,12 +4,14 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use super::table::{Row, Table};
-use crate::JobId;
-use crate::enqueue::add::Priority;
 use crate::error::JobsError;
+use crate::id::JobId;
 use crate::policy::isolation;
+use crate::policy::priority::Priority;
 use crate::policy::retry::{Outcome, RetryHistory, exponential_backoff, lease_for};
-use crate::store::{AttemptResult, Claim, ClaimedJob, Head, QueueHeads, Quota, Renewal, Token};
+use crate::store::types::{
+    AttemptResult, Claim, ClaimedJob, Head, QueueHeads, Quota, Renewal, Token,
+};
 
 /// How long a suspect waits if the runner has no budget for it.
 const SUSPECT_DELAY: Duration = Duration::from_millis(1500);
@@ -67,18 +69,22 @@ impl Table {
         if self.paused.contains(&*quota.method) {
             return Vec::new();
         }
+
         let counted =
             self.leased.iter().map(|id| &self.rows[id]).filter(|row| row.counts_toward_limit);
         let leased = counted.filter(|row| *row.job.method == *quota.method && row.is_leased(now));
         let allowed = quota.cluster_limit.unwrap_or(usize::MAX).saturating_sub(leased.count());
+
         let key = |due, id| (Arc::clone(&quota.method), quota.priority as i16, due, id);
         let limit = quota.max_jobs.min(allowed);
         if let Some(picked) = self.pick(quota, limit, seed) {
             return picked;
         }
+
         let due = key(SystemTime::UNIX_EPOCH, 0)..=key(now, JobId::MAX);
         let mut oldest =
             Vec::from_iter(self.ready.range(due.clone()).take(limit).map(|(.., id)| *id));
+
         let has_rejected = oldest.iter().any(|id| self.rows[id].rejected_since.is_some());
         let not_rejected = self.not_rejected.range(due).map(|(.., id)| *id);
         let prioritized = match seed & 3 {
@@ -148,6 +154,7 @@ impl Row {
             self.attempts =
                 self.attempts.saturating_sub(u32::from(!isolation::uses_attempt(self.losses)));
         }
+
         let weight = if self.attempts >= max_attempts { 0 } else { isolation::weight(self.losses) };
         if self.due <= now && weight > suspect_budget {
             self.due = now + SUSPECT_DELAY;
@@ -159,6 +166,7 @@ impl Row {
         let since = |time| now.duration_since(time).unwrap_or_default();
         let token = claim.seed ^ self.id;
         let overdue = since(self.due);
+
         self.attempts += 1;
         self.due = now + lease_for(self.job.timeout, claim.lease);
         self.token = Some(token);
@@ -166,6 +174,7 @@ impl Row {
         self.revoked_token = None;
         self.next_run = None;
         self.runner = Some(claim.runner.to_owned());
+
         ClaimedJob {
             quota_index,
             id: self.id,
@@ -197,10 +206,12 @@ impl Row {
         let verdict = result.verdict;
         self.add_log_entry(now, verdict.outcome.as_str(), &result.error);
         self.shorten_lease(verdict.outcome, now);
+
         let is_snoozed = matches!(verdict.outcome, Outcome::Snoozed(_));
         let next_run = self.next_run.or(result.next_run).filter(|_| !is_snoozed);
         let retry = verdict.backoff.map(|backoff| now + backoff).into_iter().chain(next_run).min();
         self.due = self.lease.into_iter().chain(retry).fold(now, Ord::max);
+
         self.token = None;
         self.failed = verdict.backoff.is_none() && self.name.is_none();
         self.held |= verdict.puts_on_hold;

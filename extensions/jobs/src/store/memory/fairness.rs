@@ -10,9 +10,9 @@ use rand::seq::SliceRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
 
 use super::table::{Row, Table};
-use crate::JobId;
+use crate::id::JobId;
 use crate::policy::flow::{Flow, MAX_HASH, NO_ACTOR};
-use crate::store::Quota;
+use crate::store::types::Quota;
 
 /// The keys of the flows of jobs that have none.
 const FIRST_ATTEMPTS_KEY: i64 = -1;
@@ -52,6 +52,7 @@ impl Table {
         for id in Vec::from_iter(self.due_jobs(quota, without_actor(NOT_DUE_KEY))) {
             self.update(id, |row| row.indexed_due = Some(row.due));
         }
+
         let next_key = |key: &i64| Some(self.first_flow(quota, without_actor(key + 1))?.key);
         let mut keys = Vec::from_iter(successors(next_key(&0), next_key));
         if keys.is_empty() && quota.max_retries.is_none() {
@@ -68,6 +69,7 @@ impl Table {
                 busy_actors.insert(flow.actor);
             }
         }
+
         let mut random = StdRng::seed_from_u64(seed as u64);
         keys.shuffle(&mut random);
         keys.sort_by_key(|key| in_flight.get(key).copied().unwrap_or(0));
@@ -106,7 +108,8 @@ impl Table {
         };
         let start = random.random_range(0..MAX_HASH);
         let wrapped = successors(next(&NO_ACTOR), next).take_while(|actor| *actor <= start);
-        let free = successors(next(&start), next).chain(wrapped).filter(|it| !busy.contains(it));
+        let free =
+            successors(next(&start), next).chain(wrapped).filter(|actor| !busy.contains(actor));
         free.take(1 + EXTRA_SAMPLES).min_by_key(|_| random.random::<u32>())
     }
 

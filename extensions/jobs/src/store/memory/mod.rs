@@ -4,3 +4,9 @@ mod admin;
 mod claims;
 mod fairness;
 pub(crate) mod table;
+
+use std::sync::Arc;
+
+use macula::sync::Mutex;
+
+pub(crate) type SharedTable = Arc<Mutex<table::Table>>;

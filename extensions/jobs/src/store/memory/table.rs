@@ -8,12 +8,12 @@ use std::time::SystemTime;
 use tokio::time::Instant;
 
 use super::fairness::FlowEntry;
-use crate::JobId;
 use crate::admin::LogEntry;
-use crate::enqueue::add::clamp_to_millis;
 use crate::error::JobsError;
+use crate::id::JobId;
+use crate::policy::limits::since_epoch;
 use crate::policy::schedule::{Schedule, ScheduleUpdate};
-use crate::store::{InsertKind, Inserted, LOCK_NOT_AVAILABLE, NewJob, Token, TransactionId};
+use crate::store::types::{InsertKind, Inserted, LOCK_NOT_AVAILABLE, NewJob, Token, TransactionId};
 
 const MAX_LOG_ENTRIES: usize = 20;
 
@@ -100,7 +100,7 @@ impl Row {
 }
 
 pub(super) fn epoch_millis(time: SystemTime) -> i64 {
-    time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_millis() as i64
+    since_epoch(time).as_millis() as i64
 }
 
 struct UniqueKey {
@@ -111,8 +111,8 @@ struct UniqueKey {
 
 pub(crate) struct Table {
     started: (SystemTime, Instant),
-    /// The last job id and the last transaction id.
-    last_ids: (JobId, TransactionId),
+    last_job: JobId,
+    last_transaction: TransactionId,
     pub(super) rows: BTreeMap<JobId, Row>,
     pub(super) ready: BTreeSet<ReadyKey>,
     /// The unclaimed jobs in `ready` whose last attempt, if any, a node has accepted.
@@ -129,11 +129,11 @@ pub(crate) struct Table {
 
 impl Table {
     pub(crate) fn new(time: SystemTime) -> Self {
-        let since_epoch = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-        let time = SystemTime::UNIX_EPOCH + clamp_to_millis(since_epoch);
+        let time = SystemTime::UNIX_EPOCH + since_epoch(time);
         Self {
             started: (time, Instant::now()),
-            last_ids: (0, 0),
+            last_job: 0,
+            last_transaction: 0,
             rows: BTreeMap::new(),
             ready: BTreeSet::new(),
             not_rejected: BTreeSet::new(),
@@ -199,9 +199,9 @@ impl Table {
     }
 
     pub(crate) fn begin(&mut self) -> TransactionId {
-        self.last_ids.1 += 1;
-        self.uncommitted.insert(self.last_ids.1, Vec::new());
-        self.last_ids.1
+        self.last_transaction += 1;
+        self.uncommitted.insert(self.last_transaction, Vec::new());
+        self.last_transaction
     }
 
     pub(crate) fn stage(
@@ -217,6 +217,7 @@ impl Table {
             let message = "an open transaction has enqueued a job with the same unique key".into();
             return Err(JobsError::Refused { code: LOCK_NOT_AVAILABLE.into(), message });
         }
+
         let now = self.now();
         let stage = |job: &&NewJob| {
             let existing =
@@ -229,13 +230,16 @@ impl Table {
             if let Some(id) = existing.filter(|_| !job.is_debounced) {
                 return Inserted { id, is_new: false };
             }
+
+            // A debounced job takes the id of a job that is waiting.
             let is_replaceable = |row: &Row| row.token.is_none() && !row.held && !row.failed;
             let replaced = existing.filter(|id| self.rows.get(id).is_none_or(is_replaceable));
             let id = replaced.unwrap_or_else(|| {
-                self.last_ids.0 += 1;
-                self.last_ids.0
+                self.last_job += 1;
+                self.last_job
             });
             self.update(id, |row| row.is_locked = true);
+
             let until = now + job.unique_for;
             let reservation = UniqueKey { job: id, until, transaction };
             self.unique_keys.extend(unique_key(job).map(|key| (key, reservation)));
@@ -258,6 +262,7 @@ impl Table {
                     ..replaced
                 };
             }
+
             if let Some(key) = &row.job.ordering_key {
                 let waiting = self.by_ordering_key.entry(key.clone()).or_default();
                 row.is_first_for_key = waiting.is_empty();
@@ -326,17 +331,13 @@ impl Table {
     ) -> Result<JobId, JobsError> {
         let now = self.now();
         let Some(id) = self.find_recurring(name).map(|row| row.id) else {
-            self.last_ids.0 += 1;
+            self.last_job += 1;
             let name = Some(name.to_owned());
             let schedule = Some(schedule.clone());
-            self.put(Row {
-                name,
-                schedule,
-                due: *due_if_new,
-                ..Row::new(self.last_ids.0, job, now)
-            });
-            return Ok(self.last_ids.0);
+            self.put(Row { name, schedule, due: *due_if_new, ..Row::new(self.last_job, job, now) });
+            return Ok(self.last_job);
         };
+
         self.update(id, |row| {
             row.job = job.clone();
             if row.token.is_none() {

@@ -6,11 +6,11 @@ use tokio_postgres::types::Type;
 use super::connection::Params;
 use super::migrator::Stage;
 use super::{PostgresStore, millis};
-use crate::JobId;
 use crate::admin::{Change, Job, JobCount, JobFilter, JobState, LogEntry, MAX_ROWS};
 use crate::error::JobsError;
+use crate::id::JobId;
 use crate::policy::retry::FAILING_THRESHOLD;
-use crate::store::{CANCELLED_BY_OPERATOR, MAX_LEASE_AFTER_CANCEL, StoredJob};
+use crate::store::types::{CANCELLED_BY_OPERATOR, MAX_LEASE_AFTER_CANCEL, StoredJob};
 
 const STATE_SQL: &str = "case
     when lease > now() then 'running'
@@ -81,6 +81,7 @@ impl PostgresStore {
                 group by 1, 2, 3, 4, lease > now(), due <= now(), attempts > 0 or refused_since is not null
             ) as grouped group by 1, 2 order by 1, 2 limit {MAX_ROWS}"#
         );
+
         let count = |row: &Row| JobCount {
             method: row.get(0),
             state: state_from_row(row),
@@ -121,6 +122,7 @@ impl PostgresStore {
             where id = $1 order by ordinal"
         );
         let rows = self.admin_query(&sql, &[(&id, Type::INT8)]).await?;
+
         let entry = |row: &Row| {
             Some(LogEntry {
                 at_ms: row.get::<_, Option<_>>("log_at")?,
@@ -148,6 +150,7 @@ impl PostgresStore {
         if change == Change::Repeat {
             self.repair_turns_of(ids).await?;
         }
+
         let revoke = if self.has_cron_columns().await? { "revoked = token," } else { "" };
         let statement = match change {
             Change::Hold => "update @.nebula_jobs set held = true from locked where",

@@ -6,12 +6,14 @@ use tokio_postgres::Row;
 use tokio_postgres::types::Type;
 
 use super::connection::Params;
+use super::integrity::FenceFor;
 use super::{PostgresStore, millis, single_row};
-use crate::enqueue::add::Priority;
 use crate::error::JobsError;
+use crate::policy::limits::RETRY_DELAY;
+use crate::policy::priority::Priority;
 use crate::policy::retry::{LEASE_MARGIN, RetryHistory};
 use crate::policy::schedule::{Rule, Schedule};
-use crate::store::{
+use crate::store::types::{
     AttemptResult, Claim, ClaimedJob, Head, LOCK_NOT_AVAILABLE, QueueHeads, Renewal, Token,
 };
 
@@ -45,12 +47,13 @@ fn column<'a, R, T>(rows: &'a [R], value: impl Fn(&'a R) -> T) -> Vec<T> {
 impl PostgresStore {
     /// Makes a `select` do nothing unless the table is the verified one.
     fn fenced(&self, select: &str) -> String {
-        format!("{} where {}", self.qualify(select), self.migrator.fence())
+        format!("{} where {}", self.qualify(select), self.migrator.fence(FenceFor::Queue))
     }
 
     pub(crate) async fn peek_heads(&self) -> Result<QueueHeads, JobsError> {
         let order_by_key = self.fenced("select @.nebula_jobs_give_turns()");
         let heads = self.fenced(QUEUE_HEADS_SQL);
+
         // Two transactions in one round trip, so that the key-ordering lock is not held while rows
         // are sent to a runner that may not read them.
         let (ordered, rows) = tokio::join!(
@@ -58,17 +61,20 @@ impl PostgresStore {
             self.claims.query(&order_by_key, &[]),
             self.claims.query(&heads, &[]),
         );
+
         let rows = rows?;
         if ordered.as_ref().is_ok_and(Vec::is_empty) {
             self.migrator.verify(&self.claims).await?;
             // The new table's keys have not been examined.
             return Ok(QueueHeads { heads: Vec::new(), is_partial: true });
         }
+
         // Jobs without ordering keys must run even while the others cannot.
         self.claims.record("order jobs by key", &ordered);
         if ordered.is_err_and(|error| !error.has_code(LOCK_NOT_AVAILABLE)) {
-            tokio::time::sleep(crate::runner::RETRY_DELAY).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
+
         let head = |row: &Row| {
             Some(Head {
                 method: row.get::<_, Option<&str>>(0)?.into(),
@@ -83,14 +89,16 @@ impl PostgresStore {
     pub(crate) async fn claim(&self, claim: &Claim<'_>) -> Result<Vec<ClaimedJob>, JobsError> {
         let quotas = claim.quotas;
         let to_i32 = |number: usize| i32::try_from(number).unwrap_or(i32::MAX);
-        let mut sizes_and_flags = column(quotas, |it| Some(to_i32(it.max_jobs)));
-        sizes_and_flags.extend(quotas.iter().map(|it| Some(i32::from(it.is_mostly_rejected))));
-        sizes_and_flags.extend(quotas.iter().map(|it| it.max_retries.map(to_i32)));
+        let mut sizes_and_flags = column(quotas, |quota| Some(to_i32(quota.max_jobs)));
+        sizes_and_flags
+            .extend(quotas.iter().map(|quota| Some(i32::from(quota.is_mostly_rejected))));
+        sizes_and_flags.extend(quotas.iter().map(|quota| quota.max_retries.map(to_i32)));
+
         let params: &Params<'_> = &[
-            (&column(quotas, |it| &*it.method), Type::TEXT_ARRAY),
-            (&column(quotas, |it| it.priority as i16), Type::INT2_ARRAY),
+            (&column(quotas, |quota| &*quota.method), Type::TEXT_ARRAY),
+            (&column(quotas, |quota| quota.priority as i16), Type::INT2_ARRAY),
             (&sizes_and_flags, Type::INT4_ARRAY),
-            (&column(quotas, |it| it.cluster_limit.map(to_i32)), Type::INT4_ARRAY),
+            (&column(quotas, |quota| quota.cluster_limit.map(to_i32)), Type::INT4_ARRAY),
             (&(claim.max_bytes_per_quota as i64), Type::INT8),
             (&(claim.suspect_budget as i32), Type::INT4),
             (&claim.seed, Type::INT8),
@@ -108,9 +116,9 @@ impl PostgresStore {
         renewals: &[Renewal],
     ) -> Result<Vec<(Token, bool)>, JobsError> {
         let params: &Params<'_> = &[
-            (&column(renewals, |it| it.id), Type::INT8_ARRAY),
-            (&column(renewals, |it| it.token), Type::INT8_ARRAY),
-            (&column(renewals, |it| millis(it.lease)), Type::INT8_ARRAY),
+            (&column(renewals, |renewal| renewal.id), Type::INT8_ARRAY),
+            (&column(renewals, |renewal| renewal.token), Type::INT8_ARRAY),
+            (&column(renewals, |renewal| millis(renewal.lease)), Type::INT8_ARRAY),
         ];
         let rows = self.renewals.query(&self.qualify(RENEW_LEASES_SQL), params).await?;
         Ok(column(&rows, |row| (row.get(0), row.get(1))))
@@ -124,24 +132,29 @@ impl PostgresStore {
         let (to_delete, to_update): (Vec<&AttemptResult>, Vec<&AttemptResult>) =
             results.iter().partition(|result| result.deletes_job);
         let params: &Params<'_> = &[
-            (&to_delete.iter().any(|it| it.has_ordering_key), Type::BOOL),
-            (&column(&to_delete, |it| it.id), Type::INT8_ARRAY),
-            (&column(&to_delete, |it| it.token), Type::INT8_ARRAY),
-            (&column(&to_update, |it| it.id), Type::INT8_ARRAY),
-            (&column(&to_update, |it| it.token), Type::INT8_ARRAY),
-            (&column(&to_update, |it| it.verdict.outcome.as_str()), Type::TEXT_ARRAY),
-            (&column(&to_update, |it| it.error.as_str()), Type::TEXT_ARRAY),
-            (&column(&to_update, |it| it.verdict.backoff.map(millis)), Type::INT8_ARRAY),
-            (&column(&to_update, |it| it.next_run), Type::TIMESTAMPTZ_ARRAY),
+            (&to_delete.iter().any(|result| result.has_ordering_key), Type::BOOL),
+            (&column(&to_delete, |result| result.id), Type::INT8_ARRAY),
+            (&column(&to_delete, |result| result.token), Type::INT8_ARRAY),
+            (&column(&to_update, |result| result.id), Type::INT8_ARRAY),
+            (&column(&to_update, |result| result.token), Type::INT8_ARRAY),
+            (&column(&to_update, |result| result.verdict.outcome.as_str()), Type::TEXT_ARRAY),
+            (&column(&to_update, |result| result.error.as_str()), Type::TEXT_ARRAY),
+            (&column(&to_update, |result| result.verdict.backoff.map(millis)), Type::INT8_ARRAY),
+            (&column(&to_update, |result| result.next_run), Type::TIMESTAMPTZ_ARRAY),
             (
-                &column(&to_update, |it| it.verdict.outcome.max_retained_lease().map(millis)),
+                &column(&to_update, |result| {
+                    result.verdict.outcome.max_retained_lease().map(millis)
+                }),
                 Type::INT8_ARRAY,
             ),
-            (&column(&to_update, |it| it.verdict.attempts as i32), Type::INT4_ARRAY),
-            (&column(&to_update, |it| it.verdict.losses as i32), Type::INT4_ARRAY),
-            (&column(&to_update, |it| it.verdict.failures as i32), Type::INT4_ARRAY),
-            (&column(&to_update, |it| it.verdict.is_retrying_rejection()), Type::BOOL_ARRAY),
-            (&column(&to_update, |it| it.verdict.puts_on_hold), Type::BOOL_ARRAY),
+            (&column(&to_update, |result| result.verdict.attempts as i32), Type::INT4_ARRAY),
+            (&column(&to_update, |result| result.verdict.losses as i32), Type::INT4_ARRAY),
+            (&column(&to_update, |result| result.verdict.failures as i32), Type::INT4_ARRAY),
+            (
+                &column(&to_update, |result| result.verdict.is_retrying_rejection()),
+                Type::BOOL_ARRAY,
+            ),
+            (&column(&to_update, |result| result.verdict.puts_on_hold), Type::BOOL_ARRAY),
         ];
         let sql = "select @.nebula_jobs_finish(
             $1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15)";
@@ -167,6 +180,7 @@ fn claimed_job(row: &Row) -> ClaimedJob {
         };
         Some(Schedule { rule, origin })
     };
+
     ClaimedJob {
         quota_index: count(0) as usize,
         id: row.get(1),

@@ -22,6 +22,7 @@ use tokio_postgres::{CancelToken, Client, Config, Error, NoTls, Row, Socket};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::password::PasswordSource;
+use super::ssl_params::Connector;
 use super::target::Target;
 use crate::error::{JobsError, with_cause};
 use crate::health::Health;
@@ -91,16 +92,16 @@ impl Database {
         password: Option<PasswordSource>,
         health: Arc<Health>,
     ) -> Result<Arc<Self>, JobsError> {
-        let target = Target::new(url, connector.is_some(), |name| std::env::var(name).ok());
+        let tls = if connector.is_some() { Connector::Application } else { Connector::BuiltIn };
+        let target = Target::new(url, tls, |name| std::env::var(name).ok());
         let target = target.map_err(JobsError::Invalid)?;
-        let sessions = Mutex::default();
         Ok(Arc::new(Self {
             node: node.clone(),
             target,
             connector,
             password,
             health,
-            sessions,
+            sessions: Mutex::default(),
             object_missing: Notify::new(),
         }))
     }
@@ -122,6 +123,7 @@ impl Database {
             }
             None => format!("{endpoints}: {}", with_cause(&error)),
         };
+
         let mut config = self.target.config.clone();
         let password = match &self.password {
             Some(source) => Some(source.fetch().await?),
@@ -130,14 +132,16 @@ impl Database {
         if let Some(password) = password {
             config.password(password);
         }
+
         let transport = self.transport()?;
         let mut opened = transport.open(&config).await;
-        if let Some(mode) = self.target.fallback_ssl_mode
+        if let Some(mode) = self.target.encryption.fallback
             && opened.as_ref().is_err_and(may_depend_on_tls)
         {
             config.ssl_mode(mode);
             opened = transport.open(&config).await.or(opened);
         }
+
         let (client, io) = opened.map_err(describe_error)?;
         let io = AbortOnDropHandle::new(self.node.runtime().spawn(io));
         let sql = "select where current_setting('transaction_isolation') = 'read committed'";
@@ -164,7 +168,7 @@ impl Database {
             return Ok(Arc::clone(connector));
         }
         #[cfg(feature = "tls")]
-        if let Some(settings) = &self.target.tls {
+        if let Some(settings) = &self.target.encryption.built_in {
             return Ok(Arc::new(super::tls::connector(settings)?));
         }
         Ok(Arc::new(NoTls))
@@ -326,6 +330,7 @@ impl Connection {
         if self.is_dedicated {
             return opened.map(|session| SessionHandle { session, shared_until: None });
         }
+
         let handle = match &opened {
             Ok(session) => {
                 self.database.share_session(session);
@@ -359,17 +364,19 @@ impl Connection {
                 // server connection.
                 let cancel = session.transport.cancel(session.client.cancel_token());
                 let cancel =
-                    timeout(OPERATION_TIMEOUT, cancel).map(|it| it.discard(CANCEL_IS_OPTIONAL));
+                    timeout(OPERATION_TIMEOUT, cancel).map(|sent| sent.discard(CANCEL_IS_OPTIONAL));
                 self.database.node.runtime().spawn(cancel.boxed());
                 JobsError::Unconfirmed(format!("timed out after {limit:.0?}"))
             }
         };
         self.count_error();
+
         let missing =
             [SqlState::UNDEFINED_TABLE, SqlState::UNDEFINED_COLUMN, SqlState::UNDEFINED_FUNCTION];
         if missing.into_iter().any(|state| error.has_code(state.code())) {
             self.notify_object_missing();
         }
+
         // After a failover, the former primary is read-only. A serialization failure means that the
         // default isolation level has changed.
         let reconnect_codes =

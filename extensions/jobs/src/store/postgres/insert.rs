@@ -7,17 +7,19 @@
 //! The statement's `where` clause is the fence of `integrity.rs`: it is false if the table may have
 //! been replaced, as by a restore, since this node verified it.
 
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use tokio_postgres::Client;
 use tokio_postgres::types::{ToSql, Type};
 
 use super::connection::Connection;
+use super::integrity::FenceFor;
 use super::{PostgresStore, millis};
-use crate::JobId;
 use crate::error::JobsError;
-use crate::store::{Inserted, NewJob, TransactionId};
+use crate::id::JobId;
+use crate::policy::limits::since_epoch;
+use crate::store::types::{Inserted, NewJob, TransactionId};
 
 /// An insert gets this much more time for each job.
 const INSERT_TIME_PER_JOB: Duration = Duration::from_micros(500);
@@ -52,8 +54,8 @@ impl PostgresStore {
         lock_timeout: Option<Duration>,
     ) -> Result<(Vec<Inserted>, TransactionId), JobsError> {
         let (fence, verifier) = match executor {
-            Executor::Own(connection) => (self.migrator.fence(), connection),
-            _ => (self.migrator.application_fence(), &*self.inserts),
+            Executor::Own(connection) => (self.migrator.fence(FenceFor::Queue), connection),
+            _ => (self.migrator.fence(FenceFor::Application), &*self.inserts),
         };
 
         // The fence skips the insert instead of failing, which would abort a caller's transaction.
@@ -128,8 +130,6 @@ impl<'a> Insert<'a> {
                 lock_timeout_ms: lock_timeout.map(|lock_timeout| millis(lock_timeout) as i32),
             });
 
-        let since_epoch =
-            |at: SystemTime| millis(at.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default());
         // The simplest function that supports these jobs is used.
         let (select, order) = match (&flows, &unique) {
             (Some(_), _) => (INSERT_FLOWS_SQL, ""),
@@ -144,7 +144,7 @@ impl<'a> Insert<'a> {
             priority: all().map(|job| job.priority as i16).collect(),
             max_attempts: all().map(|job| job.max_attempts as i32).collect(),
             ordering_key: all().map(|job| job.ordering_key.as_deref()).collect(),
-            at_ms: all().map(|job| job.at.map(since_epoch)).collect(),
+            at_ms: all().map(|job| job.at.map(since_epoch).map(millis)).collect(),
             after_ms: all().map(|job| millis(job.after)).collect(),
             unique,
             flows,

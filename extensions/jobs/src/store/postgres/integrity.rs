@@ -59,6 +59,13 @@ pub(super) struct Fence {
     pub(super) server_start: i64,
 }
 
+/// In whose transaction a [`Fence`] is checked.
+#[derive(Clone, Copy, Eq, PartialEq)]
+pub(super) enum FenceFor {
+    Queue,
+    Application,
+}
+
 impl Fence {
     /// An SQL condition: whether `nebula_jobs` is still this table. It reads only the catalog cache.
     ///
@@ -66,10 +73,10 @@ impl Fence {
     /// That needs a second connection, and the application's transactions may hold all connections
     /// of a pooler. So in such a transaction, it is enough that the table has its primary key,
     /// which a restore adds after the rows.
-    pub(super) fn condition(self, schema: &str, is_application_transaction: bool) -> String {
+    pub(super) fn condition(self, schema: &str, user: FenceFor) -> String {
         let schema = literal(schema);
         let mut is_trusted = format!("{SERVER_START} = {}", self.server_start);
-        if is_application_transaction {
+        if user == FenceFor::Application {
             is_trusted += &format!(" or to_regclass({schema} || '.nebula_jobs_pkey') is not null");
         }
 
@@ -160,16 +167,16 @@ impl<'a> Integrity<'a> {
         finds_evidence(self.connection, &sql).await
     }
 
-    /// Returns why the tables may be incomplete, or `None` if nothing suggests that.
-    ///
-    /// Unless `ignores_sessions` is set, a connected `pg_restore` is reason enough. A parallel
-    /// restore builds indexes in any order, so only its session shows that it is unfinished.
-    pub(super) fn doubt(&self, ignores_sessions: bool) -> Option<JobsError> {
-        match &self.missing {
-            Some(object) => Some(incomplete(&format!("{object} is missing"))),
-            None => (self.has_restore_session && !ignores_sessions)
-                .then(|| incomplete("pg_restore is connected to its database")),
-        }
+    /// The error for an object that a restore may have yet to create.
+    pub(super) fn missing_object(&self) -> Option<JobsError> {
+        self.missing.as_ref().map(|object| incomplete(&format!("{object} is missing")))
+    }
+
+    /// Returns why the tables may be incomplete. A connected `pg_restore` is reason enough: a
+    /// parallel restore builds indexes in any order, so only its session shows that it is unfinished.
+    pub(super) fn doubt(&self) -> Option<JobsError> {
+        let session = || incomplete("pg_restore is connected to its database");
+        self.missing_object().or_else(|| self.has_restore_session.then(session))
     }
 }
 

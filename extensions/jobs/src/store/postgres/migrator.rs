@@ -9,6 +9,7 @@
 //! after each attempt. Operations that need a newer format wait for it in `require`.
 
 mod progress;
+mod status;
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -21,12 +22,12 @@ use tokio_postgres::error::SqlState;
 use tokio_postgres::types::Type;
 
 use super::connection::Connection;
-use super::integrity::{self, Fence, incomplete_message};
+use super::integrity;
+use super::integrity::{Fence, incomplete_message};
 use super::single_row;
 use crate::error::JobsError;
 use crate::migration::{Mode, catalog, step_sql};
-use crate::store::LOCK_NOT_AVAILABLE;
-use crate::tables::INCOMPLETE_PREFIX;
+use crate::store::types::LOCK_NOT_AVAILABLE;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_BACKOFF: Duration = Duration::from_secs(30);
@@ -100,22 +101,27 @@ impl Migrator {
         schema: &str,
         is_automatic: bool,
     ) -> Result<Self, JobsError> {
-        let stage = Mutex::new(Stage::Unusable);
         let migrator = Self {
             schema: schema.to_owned(),
             is_automatic,
             connection,
-            stage,
+            stage: Mutex::new(Stage::Unusable),
             verified: Mutex::default(),
             awaits_restore: Mutex::default(),
             status: Mutex::default(),
         };
 
+        migrator.make_usable().await?;
+        Ok(migrator)
+    }
+
+    async fn make_usable(&self) -> Result<(), JobsError> {
+        let schema = &self.schema;
         let mut last_applied_mode = None;
         loop {
-            let Progress { stage, next, obstacle, doubt } = match migrator.progress().await {
+            let Progress { stage, next, obstacle, doubt } = match self.progress().await {
                 Err(error) if incomplete_message(&error).is_some() => {
-                    migrator.set_status(Some(Err(error)));
+                    self.set_status(Some(Err(error)));
                     sleep(POLL_INTERVAL).await;
                     continue;
                 }
@@ -123,16 +129,16 @@ impl Migrator {
             };
 
             if let Some(doubt) = doubt {
-                migrator.set_status(Some(Err(doubt)));
-                return Ok(migrator);
+                self.set_status(Some(Err(doubt)));
+                return Ok(());
             }
             let Some(step) = next else {
-                migrator.set_status(None);
-                return Ok(migrator);
+                self.set_status(None);
+                return Ok(());
             };
 
             let is_unusable = stage == Stage::Unusable;
-            if is_unusable && !is_automatic {
+            if is_unusable && !self.is_automatic {
                 let message = format!("schema `{schema}` has no jobs table, and {NOT_AUTOMATIC}");
                 return Err(JobsError::Invalid(message));
             }
@@ -157,12 +163,12 @@ impl Migrator {
                     Mode::TryAddColumns
                 }
                 _ => {
-                    migrator.set_status(Some(migrator.describe_progress(obstacle).await));
-                    return Ok(migrator);
+                    self.set_status(Some(self.describe_progress(obstacle).await));
+                    return Ok(());
                 }
             };
 
-            let Err(error) = migrator.apply(&migrator.connection, mode).await else {
+            let Err(error) = self.apply(&self.connection, mode).await else {
                 last_applied_mode = Some(mode);
                 continue;
             };
@@ -173,9 +179,9 @@ impl Migrator {
             if !must_wait && is_unusable {
                 return Err(error);
             }
-            migrator.set_status(Some(Err(error)));
+            self.set_status(Some(Err(error)));
             if !must_wait {
-                return Ok(migrator);
+                return Ok(());
             }
         }
     }
@@ -321,64 +327,6 @@ impl Migrator {
                 "; the owner of the schema can run the SQL that `nebula jobs migration` prints";
         }
         JobsError::Refused { code: code.to_owned(), message }
-    }
-
-    /// Describes what the migration is waiting for or doing, for the status.
-    async fn describe_progress(&self, obstacle: Option<&str>) -> Result<String, JobsError> {
-        let sql = format!("select {} from concat($1) as target", catalog::blocking_transaction());
-        let rows = self.connection.query(&sql, &[(&self.schema, Type::TEXT)]).await?;
-        let stage = *self.stage.lock();
-        Ok(match single_row(&rows)?.get::<_, Option<&str>>(0) {
-            Some(blocker) if stage >= Stage::HasFunctions => format!("waiting for {blocker}"),
-            _ if stage < Stage::Full => obstacle.unwrap_or("adding columns").into(),
-            _ => obstacle.unwrap_or("building indexes").into(),
-        })
-    }
-
-    /// Stores the status, and logs it if it has changed.
-    fn set_status(&self, status: Option<Result<String, JobsError>>) {
-        // An incomplete table is a state to wait in, and no failure, so its error becomes an `Ok`
-        // status. Such a status is recognized below by `INCOMPLETE_PREFIX`.
-        let status = status.map(|status| {
-            status.or_else(|error| incomplete_message(&error).map(str::to_owned).ok_or(error))
-        });
-        let previous = std::mem::replace(&mut *self.status.lock(), status.clone());
-        if status == previous {
-            return;
-        }
-
-        let schema = &self.schema;
-        match status {
-            Some(Ok(status)) if status.starts_with(INCOMPLETE_PREFIX) => tracing::warn!(
-                target: "nebula_jobs::database",
-                schema,
-                status,
-                "waiting for a restore or repair of the jobs table"
-            ),
-            None if matches!(previous, Some(Ok(text)) if text.starts_with(INCOMPLETE_PREFIX)) => {
-                tracing::info!(target: "nebula_jobs::database", schema, "the jobs table is complete");
-            }
-            None => {
-                tracing::info!(target: "nebula_jobs::database", schema, "migrated the jobs table");
-            }
-            Some(Ok(status)) => tracing::warn!(
-                target: "nebula_jobs::database",
-                schema,
-                status,
-                "migration of the jobs table is unfinished"
-            ),
-            Some(Err(error)) => tracing::warn!(
-                target: "nebula_jobs::database",
-                schema,
-                %error,
-                "cannot migrate the jobs table; retrying"
-            ),
-        }
-    }
-
-    /// Why the migration is unfinished.
-    pub(super) fn status(&self) -> Option<String> {
-        Some(self.status.lock().clone()?.unwrap_or_else(|error| error.to_string()))
     }
 
     /// The stage at the last look at the catalog, which [`finish`](Self::finish) repeats.

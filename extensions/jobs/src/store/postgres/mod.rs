@@ -7,8 +7,9 @@ pub(crate) mod insert;
 mod integrity;
 mod migrator;
 mod password;
-pub(crate) mod report;
+mod report;
 mod schema;
+mod ssl_params;
 mod target;
 #[cfg(feature = "tls")]
 mod tls;
@@ -29,11 +30,11 @@ use self::insert::Executor;
 use self::migrator::{Migrator, Stage};
 pub(crate) use self::password::PasswordSource;
 pub(crate) use self::schema::Table;
-use crate::JobId;
-use crate::enqueue::add::MAX_DURATION;
 use crate::error::JobsError;
+use crate::id::JobId;
+use crate::policy::limits::clamp_to_millis;
 use crate::policy::schedule::{Rule, ScheduleUpdate};
-use crate::store::{InsertKind, Inserted, NewJob, TransactionId};
+use crate::store::types::{InsertKind, Inserted, NewJob, TransactionId};
 
 const PURGE_BATCH: usize = 10_000;
 
@@ -53,7 +54,7 @@ pub(crate) struct PostgresStore {
 }
 
 fn millis(time: Duration) -> i64 {
-    time.min(MAX_DURATION).as_millis() as i64
+    clamp_to_millis(time).as_millis() as i64
 }
 
 impl PostgresStore {
@@ -67,6 +68,7 @@ impl PostgresStore {
         let schema = schema::choose(&inserts, schema).await?;
         let migrator = Arc::new(Migrator::start(Arc::clone(&inserts), &schema, migrates).await?);
         let table = schema::read(&inserts, &schema).await?;
+
         let background = Arc::clone(&migrator);
         let migration = async move { background.run().await }.boxed();
         let store = Self {
@@ -168,6 +170,7 @@ impl PostgresStore {
             is_same_schedule = "(j.period_ms, j.origin) is not distinct from ($7, $10)";
             (columns, values, updates) = Default::default();
         }
+
         let (flow_columns, flow_values, flow_updates) = if self.has_fair_columns() {
             ("fair_key, actor,", "$13, $14,", "fair_key = $13, actor = $14, seen_due = null,")
         } else {
@@ -187,6 +190,7 @@ impl PostgresStore {
                 end
             returning id"
         );
+
         let (period_ms, cron, time_zone) = match &schedule.rule {
             Rule::Period(period) => (Some(millis(*period)), None, None),
             Rule::Cron { expression, time_zone } => (None, Some(expression), Some(time_zone)),

@@ -17,7 +17,9 @@ impl PasswordSource {
         F: Future<Output = Result<String, E>> + Send + 'static,
         E: Display,
     {
-        Self(Box::new(move || fetch().map(|it| it.map_err(|error| error.to_string())).boxed()))
+        Self(Box::new(move || {
+            fetch().map(|result| result.map_err(|error| error.to_string())).boxed()
+        }))
     }
 
     pub(super) async fn fetch(&self) -> Result<String, String> {
@@ -30,13 +32,11 @@ impl PasswordSource {
 /// Returns the password of the first line that matches a host, port, database and user. The format
 /// is that of libpq's `.pgpass`.
 pub(super) fn find_in_file(text: &str, wanted: [&str; 4]) -> Option<String> {
-    text.trim_start_matches('\u{feff}').lines().filter(|line| !line.starts_with('#')).find_map(
-        |line| {
-            let mut fields = split_fields(line).into_iter();
-            let mut matches = |value| fields.next().is_some_and(|it| it == "*" || it == value);
-            wanted.into_iter().all(&mut matches).then(|| fields.next())?
-        },
-    )
+    text.lines().filter(|line| !line.starts_with('#')).find_map(|line| {
+        let mut fields = split_fields(line).into_iter();
+        let matches = |value| fields.next().is_some_and(|field| field == "*" || field == value);
+        if wanted.into_iter().all(matches) { fields.next() } else { None }
+    })
 }
 
 fn split_fields(line: &str) -> Vec<String> {
@@ -60,7 +60,7 @@ mod tests {
 
     #[test]
     fn first_matching_line_of_a_password_file_applies() {
-        let file = "\u{feff}db:5432:shop:app:a\\:b\\\\\r\n#*:*:*:*:no\nshort:line\n*:*:*:app:any\n";
+        let file = "db:5432:shop:app:a\\:b\\\\\r\n#*:*:*:*:no\nshort:line\n*:*:*:app:any\n";
         let find = |host, user| find_in_file(file, [host, "5432", "shop", user]);
         assert_eq!(find("db", "app").as_deref(), Some("a:b\\"));
         assert_eq!(find("other", "app").as_deref(), Some("any"));

@@ -31,12 +31,14 @@ pub(super) async fn choose(
     let rows = connection.query(sql, &[(&configured, Type::TEXT)]).await?;
     let row = single_row(&rows)?;
     let has_format_table: bool = row.get(1);
+
     // A job key or error message that the database cannot encode would fail the statement for the
     // whole batch. `SQL_ASCII` accepts all bytes.
     if !row.get::<_, bool>(3) {
         let message = "the database encoding must be UTF8 for background jobs";
         return Err(JobsError::Invalid(message.into()));
     }
+
     let schema: &str = row.get::<_, Option<_>>(0).ok_or_else(|| {
         JobsError::Invalid(match configured {
             Some(name) => format!("schema {name:?} does not exist; create it first"),

@@ -1,13 +1,15 @@
 //! Translates libpq's connection parameters into the driver's configuration.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use tokio_postgres::Config;
-use tokio_postgres::config::{Host, SslMode, TargetSessionAttrs};
+use tokio_postgres::config::{Host, TargetSessionAttrs};
 
 use super::password;
-use super::url::{self, PARAMETERS, Parameters};
+use super::ssl_params::{Connector, Encryption, SslParams};
+use super::url;
+use super::url::{PARAMETERS, Parameters, take};
 
 /// Connect timeout per host, unless the URL sets `connect_timeout`.
 const HOST_CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -20,111 +22,91 @@ const DEFAULT_HOSTS: &str = if cfg!(unix) { "/var/run/postgresql,/tmp" } else { 
 /// Where and how to connect.
 pub(super) struct Target {
     pub(super) config: Config,
-    /// The mode of a second try, for the `sslmode`s `allow` and `prefer`.
-    pub(super) fallback_ssl_mode: Option<SslMode>,
-    #[cfg_attr(not(feature = "tls"), allow(dead_code))]
-    pub(super) tls: Option<TlsSettings>,
+    pub(super) encryption: Encryption,
     /// The hosts and ports, for error messages.
     pub(super) endpoints: String,
     password_file: Option<PathBuf>,
 }
 
-/// The settings of the built-in TLS.
-#[cfg_attr(not(feature = "tls"), allow(dead_code))]
-pub(super) struct TlsSettings {
-    /// `None` if the server's certificate is not verified.
-    pub(super) roots: Option<Roots>,
-    pub(super) verifies_hostname: bool,
-    pub(super) crl: Option<PathBuf>,
-    /// The files of the client's certificate and key.
-    pub(super) identity: Option<(PathBuf, PathBuf)>,
-    pub(super) allows_tls12: bool,
-    pub(super) allows_tls13: bool,
-    pub(super) enable_sni: bool,
-}
-
-#[cfg_attr(not(feature = "tls"), allow(dead_code))]
-pub(super) enum Roots {
-    System,
-    File(PathBuf),
-}
-
-/// The parameters that have not been used yet.
-struct RemainingParams(Parameters);
-
-impl RemainingParams {
-    fn take(&mut self, name: &str) -> Option<String> {
-        self.0.remove(name).map(|value| String::from_utf8_lossy(&value).into_owned())
-    }
-}
-
 impl Target {
-    /// `env_var` reads the environment. A string that names a host is self-contained, so that a
-    /// stray variable cannot redirect it: only its password may come from the environment.
+    /// `env_var` reads the environment.
     pub(super) fn new(
         text: &str,
-        has_connector: bool,
+        connector: Connector,
         env_var: impl Fn(&str) -> Option<String>,
     ) -> Result<Self, String> {
         let mut params = url::parse(text)?;
-        let has_host = params.contains_key("host") || params.contains_key("hostaddr");
-        for (name, env_name) in PARAMETERS.iter().filter(|(_, env_name)| !env_name.is_empty()) {
-            if (!has_host || name.starts_with("pass"))
-                && let Some(value) = env_var(env_name).filter(|value| !value.is_empty())
-            {
-                params.entry(name).or_insert(value.into_bytes());
-            }
-        }
-        let mut params = RemainingParams(params);
+        add_environment(&mut params, &env_var);
         let home = env_var("HOME").map(PathBuf::from);
-        let password = params.0.remove("password");
-        let password_file = params.take("passfile").map(PathBuf::from);
-        let password_file = password_file.or_else(|| Some(home.as_ref()?.join(".pgpass")));
 
-        if !params.0.contains_key("host") {
-            // The driver needs a host name for TLS.
-            let hosts = params.0.get("hostaddr").cloned().unwrap_or(DEFAULT_HOSTS.into());
-            params.0.insert("host", hosts);
-        }
-        let hosts = String::from_utf8_lossy(&params.0["host"]).into_owned();
-        let is_unix_socket =
-            !params.0.contains_key("hostaddr") && hosts.split(',').all(|it| it.starts_with('/'));
-        let (mode, fallback_ssl_mode, tls) =
-            tls_options(&mut params, is_unix_socket, has_connector, home.as_deref())?;
-        let role = server_role(params.take("target_session_attrs"), hosts.contains(','))?;
+        // The driver needs a host name for TLS.
+        let addresses = params.get("hostaddr").cloned();
+        let has_addresses = addresses.is_some();
+        let hosts = params.entry("host").or_insert(addresses.unwrap_or(DEFAULT_HOSTS.into()));
+        let hosts = String::from_utf8_lossy(hosts).into_owned();
+
+        // As in libpq, a Unix socket is never encrypted.
+        let ssl = SslParams::take_from(&mut params)?;
+        let is_unix_socket = !has_addresses && hosts.split(',').all(|host| host.starts_with('/'));
+        let encryption = if is_unix_socket {
+            Encryption::NONE
+        } else {
+            ssl.encryption(connector, home.as_deref())?
+        };
+
+        // The driver does not know these parameters, or would misread them.
+        let role = server_role(take(&mut params, "target_session_attrs"), &hosts)?;
+        let password = params.remove("password");
+        let passfile = take(&mut params, "passfile").map(PathBuf::from);
+        let mut password_file = passfile.or_else(|| Some(home?.join(".pgpass")));
 
         let mut config = driver_config(params)?;
-        config.ssl_mode(mode).target_session_attrs(role);
-        let password_file = password_file.filter(|_| password.is_none());
+        config.ssl_mode(encryption.mode).target_session_attrs(role);
         if let Some(password) = password {
             config.password(password);
+            password_file = None;
         }
+
         // If a password contains `@`, its rest is parsed as the host.
         let endpoints =
             if hosts.contains('@') { "the server".into() } else { format_hosts(&config) };
-        Ok(Self { config, fallback_ssl_mode, tls, endpoints, password_file })
+        Ok(Self { config, encryption, endpoints, password_file })
     }
 
     /// As in libpq, a file that cannot be read is skipped, because the server may need no password.
     pub(super) fn password_from_file(&self) -> Option<String> {
-        let text = std::fs::read_to_string(self.password_file.as_ref()?).ok()?;
+        let bytes = std::fs::read(self.password_file.as_ref()?).ok()?;
+        let text = macula::text::decode(&bytes).ok()?;
         let user = self.config.get_user().unwrap_or_default();
         let database = self.config.get_dbname().unwrap_or(user);
+
         addresses(&self.config).find_map(|(host, port)| {
             let find =
                 |host| password::find_in_file(&text, [host, &port.to_string(), database, user]);
-            find(&host).or_else(|| host.starts_with('/').then(|| find("localhost"))?)
+            // A line for `localhost` also matches a Unix socket.
+            find(&host).or_else(|| if host.starts_with('/') { find("localhost") } else { None })
         })
     }
 }
 
+/// Fills in what the connection string omits. A string that names a host is self-contained, so that
+/// a stray variable cannot redirect it: only its password may come from the environment.
+fn add_environment(params: &mut Parameters, env_var: &impl Fn(&str) -> Option<String>) {
+    let has_host = params.contains_key("host") || params.contains_key("hostaddr");
+    for (name, variable) in PARAMETERS {
+        let applies = !variable.is_empty() && (!has_host || name.starts_with("pass"));
+        if applies && let Some(value) = env_var(variable).filter(|value| !value.is_empty()) {
+            params.entry(name).or_insert(value.into_bytes());
+        }
+    }
+}
+
 /// Among several hosts, the queue needs the one that accepts writes.
-fn server_role(
-    requested: Option<String>,
-    has_several_hosts: bool,
-) -> Result<TargetSessionAttrs, String> {
+fn server_role(requested: Option<String>, hosts: &str) -> Result<TargetSessionAttrs, String> {
     match requested.as_deref() {
-        None | Some("any" | "prefer-standby") if !has_several_hosts => Ok(TargetSessionAttrs::Any),
+        None | Some("any" | "prefer-standby") if !hosts.contains(',') => {
+            Ok(TargetSessionAttrs::Any)
+        }
         None | Some("any" | "prefer-standby" | "primary" | "read-write") => {
             Ok(TargetSessionAttrs::ReadWrite)
         }
@@ -133,102 +115,11 @@ fn server_role(
     }
 }
 
-/// Returns the modes of the first and the second try, and the settings of the built-in TLS.
-fn tls_options(
-    params: &mut RemainingParams,
-    is_unix_socket: bool,
-    has_connector: bool,
-    home: Option<&Path>,
-) -> Result<(SslMode, Option<SslMode>, Option<TlsSettings>), String> {
-    let [root, crl, certificate, key] =
-        ["sslrootcert", "sslcrl", "sslcert", "sslkey"].map(|name| params.take(name));
-    let has_tls_files = [&root, &crl, &certificate, &key].iter().any(|it| it.is_some());
-    let is_system = root.as_deref() == Some("system");
-    let default_mode = match params.take("ssl").as_deref() {
-        _ if is_system => "verify-full",
-        Some("true") => "require",
-        _ => "prefer",
-    };
-    let sslmode = params.take("sslmode").unwrap_or_else(|| default_mode.into());
-    let (mode, fallback_ssl_mode) = match sslmode.as_str() {
-        "disable" => (SslMode::Disable, None),
-        "allow" => (SslMode::Disable, Some(SslMode::Require)),
-        "prefer" => (SslMode::Prefer, Some(SslMode::Disable)),
-        "require" | "verify-ca" | "verify-full" => (SslMode::Require, None),
-        _ => {
-            return Err("invalid `sslmode`; use `disable`, `allow`, `prefer`, `require`, \
-                        `verify-ca` or `verify-full`"
-                .into());
-        }
-    };
-    let mut version = |name, default: &str| match params.take(name).map(|it| it.to_lowercase()) {
-        None => Ok(default.to_owned()),
-        Some(it) if ["tlsv1", "tlsv1.1", "tlsv1.2", "tlsv1.3"].contains(&&*it) => Ok(it),
-        Some(_) => Err(format!("invalid `{name}`; use `TLSv1.2` or `TLSv1.3`")),
-    };
-    let versions = version("ssl_min_protocol_version", "tlsv1.2")?
-        ..=version("ssl_max_protocol_version", "tlsv1.3")?;
-    let enable_sni = params.take("sslsni").as_deref() != Some("0");
-
-    // As in libpq, a Unix socket is never encrypted.
-    if is_unix_socket || sslmode == "disable" {
-        return Ok((SslMode::Disable, None, None));
-    }
-    if has_connector {
-        if has_tls_files {
-            return Err("`sslrootcert`, `sslcrl`, `sslcert` and `sslkey` do not apply to the \
-                        connector of `.tls(..)`; remove them, or use the feature `tls` instead"
-                .into());
-        }
-        // An application's connector is never bypassed after it has rejected a server.
-        return Ok((mode, fallback_ssl_mode.filter(|_| mode == SslMode::Disable), None));
-    }
-    if !cfg!(feature = "tls") {
-        if mode == SslMode::Require {
-            return Err(format!(
-                "`sslmode={sslmode}` needs TLS; enable the feature `tls` of nebula-jobs, or pass a \
-                 connector to `.tls(..)`"
-            ));
-        }
-        return Ok((SslMode::Disable, None, None));
-    }
-
-    let file = |path: Option<String>, default: &str| {
-        let default = || Some(home?.join(".postgresql").join(default)).filter(|it| it.is_file());
-        path.map(PathBuf::from).or_else(default)
-    };
-    let verifies_hostname = sslmode == "verify-full";
-    let roots = match file(root, "root.crt") {
-        // Anyone can get a certificate from a public authority, so the name must be checked.
-        Some(_) if is_system && !verifies_hostname => {
-            return Err("`sslrootcert=system` needs `sslmode=verify-full`".into());
-        }
-        Some(path) if !is_system => Some(Roots::File(path)),
-        _ if verifies_hostname => Some(Roots::System),
-        _ if sslmode == "verify-ca" => return Err("`sslmode=verify-ca` needs `sslrootcert`".into()),
-        _ => None,
-    };
-    let identity = match (file(certificate, "postgresql.crt"), file(key, "postgresql.key")) {
-        (Some(_), None) => return Err("`sslcert` needs `sslkey`".into()),
-        (certificate, key) => certificate.zip(key),
-    };
-    let settings = TlsSettings {
-        roots,
-        verifies_hostname,
-        crl: file(crl, "root.crl"),
-        identity,
-        allows_tls12: versions.contains(&"tlsv1.2".to_owned()),
-        allows_tls13: versions.contains(&"tlsv1.3".to_owned()),
-        enable_sni,
-    };
-    Ok((mode, fallback_ssl_mode, Some(settings)))
-}
-
 /// Passes the remaining parameters to the driver, which validates their values.
-fn driver_config(mut params: RemainingParams) -> Result<Config, String> {
-    let application = params.take("fallback_application_name");
+fn driver_config(mut params: Parameters) -> Result<Config, String> {
+    let application = take(&mut params, "fallback_application_name");
     let mut pairs = String::new();
-    for (name, value) in params.0 {
+    for (name, value) in params {
         let value = String::from_utf8(value).map_err(|_| format!("`{name}` must be UTF-8"))?;
         let name = match name {
             "keepalives_count" => "keepalives_retries",
@@ -251,6 +142,7 @@ fn driver_config(mut params: RemainingParams) -> Result<Config, String> {
         };
         pairs += &format!("{name}='{}' ", value.replace('\\', "\\\\").replace('\'', "\\'"));
     }
+
     let mut config: Config = pairs.parse().map_err(|error| crate::error::with_cause(&error))?;
     if config.get_connect_timeout().is_none() {
         config.connect_timeout(HOST_CONNECT_TIMEOUT);
@@ -289,7 +181,7 @@ mod tests {
     use super::*;
 
     fn target(text: &str) -> Result<Target, String> {
-        Target::new(text, false, |_| None)
+        Target::new(text, Connector::BuiltIn, |_| None)
     }
 
     #[test]
@@ -327,15 +219,25 @@ mod tests {
     #[test]
     fn environment_completes_only_a_string_without_a_host() {
         let variables = [("PGHOST", "env"), ("PGPORT", "7"), ("PGPASSWORD", "p")];
-        let env_var = |name: &str| Some(variables.iter().find(|it| it.0 == name)?.1.to_owned());
+        let env_var = |name: &str| Some(variables.iter().find(|pair| pair.0 == name)?.1.to_owned());
         for (text, endpoints) in [("", "env:7"), ("port=8", "env:8"), ("postgres://db", "db:5432")]
         {
-            let target = Target::new(text, false, env_var).unwrap();
+            let target = Target::new(text, Connector::BuiltIn, env_var).unwrap();
             assert_eq!(
                 (&*target.endpoints, target.config.get_password()),
                 (endpoints, Some(&b"p"[..]))
             );
         }
+    }
+
+    #[test]
+    fn password_file_may_have_a_byte_order_mark() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, "\u{feff}db:5432:shop:app:secret\r\n").unwrap();
+        let env_var =
+            |name: &str| (name == "PGPASSFILE").then(|| file.path().display().to_string());
+        let target = Target::new("postgres://app@db/shop", Connector::BuiltIn, env_var).unwrap();
+        assert_eq!(target.password_from_file().as_deref(), Some("secret"));
     }
 
     #[test]

@@ -14,7 +14,7 @@ use rustls::{
 };
 use tokio_postgres_rustls::MakeRustlsConnect;
 
-use super::target::{Roots, TlsSettings};
+use super::ssl_params::{Roots, TlsSettings};
 
 pub(super) fn connector(settings: &TlsSettings) -> Result<MakeRustlsConnect, String> {
     let provider = CryptoProvider::get_default().cloned();
@@ -25,13 +25,17 @@ pub(super) fn connector(settings: &TlsSettings) -> Result<MakeRustlsConnect, Str
         verifies_hostname: settings.verifies_hostname,
         provider: Arc::clone(&provider),
     };
+
     let versions = [(&TLS13, settings.allows_tls13), (&TLS12, settings.allows_tls12)];
-    let versions = Vec::from_iter(versions.iter().filter(|it| it.1).map(|it| it.0));
+    let versions = Vec::from_iter(
+        versions.iter().filter_map(|&(version, is_allowed)| is_allowed.then_some(version)),
+    );
     let builder = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&versions)
         .map_err(|error| format!("the URL allows neither TLS 1.2 nor TLS 1.3: {error}"))?
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(verifier));
+
     let mut config = match &settings.identity {
         None => builder.with_no_client_auth(),
         Some((certificate, key)) => {
@@ -52,8 +56,8 @@ fn read<T: PemObject>(parameter: &str, path: &Path) -> Result<Vec<T>, String> {
     let read_error =
         |reason: String| format!("cannot read `{parameter}` {}: {reason}", path.display());
     let bytes = std::fs::read(path).map_err(|error| read_error(error.to_string()))?;
-    let text = bytes.trim_prefix("\u{feff}".as_bytes());
-    match T::pem_slice_iter(text).collect::<Result<Vec<T>, _>>() {
+    let text = macula::text::decode(&bytes).map_err(|error| read_error(error.to_string()))?;
+    match T::pem_slice_iter(text.as_bytes()).collect::<Result<Vec<T>, _>>() {
         Ok(items) if items.is_empty() => Err(read_error("expected an unencrypted PEM file".into())),
         items => items.map_err(|error| read_error(error.to_string())),
     }
@@ -69,6 +73,7 @@ fn chain_verifier(
         Roots::System => rustls_native_certs::load_native_certs().certs,
         Roots::File(path) => read("sslrootcert", path)?,
     });
+
     let crl = settings.crl.as_ref().map(|path| read("sslcrl", path)).transpose()?;
     WebPkiServerVerifier::builder_with_provider(Arc::new(store), Arc::clone(provider))
         .with_crls(crl.unwrap_or_default())

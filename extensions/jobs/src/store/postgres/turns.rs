@@ -6,8 +6,8 @@
 use tokio_postgres::types::Type;
 
 use super::PostgresStore;
-use crate::JobId;
 use crate::error::JobsError;
+use crate::id::JobId;
 
 const KEYS_PER_SCAN: usize = 1000;
 

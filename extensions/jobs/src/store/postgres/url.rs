@@ -61,6 +61,11 @@ pub(super) const PARAMETERS: &[(&str, &str)] = &[
 /// Values are bytes, because a password need not be UTF-8.
 pub(super) type Parameters = BTreeMap<&'static str, Vec<u8>>;
 
+/// Removes a parameter, and returns its value as text.
+pub(super) fn take(parameters: &mut Parameters, name: &str) -> Option<String> {
+    parameters.remove(name).map(String::from_utf8_lossy_owned)
+}
+
 pub(super) fn parse(text: &str) -> Result<Parameters, String> {
     let url = text.strip_prefix("postgres://").or_else(|| text.strip_prefix("postgresql://"));
     let mut parameters = match url {
@@ -88,6 +93,7 @@ fn parse_url(url: &str) -> Result<Parameters, String> {
     let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
     let (authority, database) = rest.split_once('/').unwrap_or((rest, ""));
     let (user, password) = credentials.split_once(':').unwrap_or((credentials, ""));
+
     let mut hosts = Vec::new();
     let mut ports = Vec::new();
     for address in authority.split(',') {
@@ -101,6 +107,7 @@ fn parse_url(url: &str) -> Result<Parameters, String> {
         hosts.push(host);
         ports.push(port);
     }
+
     let mut parameters = Parameters::from([
         ("user", decode(user)),
         ("password", decode(password)),
@@ -108,6 +115,7 @@ fn parse_url(url: &str) -> Result<Parameters, String> {
         ("port", decode(&ports.join(","))),
         ("dbname", decode(database)),
     ]);
+
     let pairs = query.split('&').filter(|pair| !pair.is_empty());
     let pairs = pairs.map(|pair| pair.split_once('=').map(|(key, value)| (key, decode(value))));
     parameters.extend(collect(pairs.collect::<Option<_>>().ok_or_else(malformed)?)?);

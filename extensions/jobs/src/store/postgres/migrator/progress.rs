@@ -10,15 +10,33 @@ use tokio_postgres::types::Type;
 use super::{Migrator, NOT_AUTOMATIC, NOT_OWNER, Progress, REPLICATED, Stage, Step};
 use crate::error::JobsError;
 use crate::migration::CURRENT_FORMAT;
+use crate::migration::catalog;
 use crate::migration::catalog::{
-    self, CLAIM_SOURCE, HAS_CRON_COLUMNS, HAS_FAIR_COLUMNS, NEXT_INDEX_STATEMENT,
+    CLAIM_SOURCE, HAS_CRON_COLUMNS, HAS_FAIR_COLUMNS, NEXT_INDEX_STATEMENT,
 };
 use crate::store::postgres::connection::Connection;
-use crate::store::postgres::integrity::{Fence, Integrity, SERVER_START, incomplete};
+use crate::store::postgres::integrity::{Fence, FenceFor, Integrity, SERVER_START, incomplete};
 use crate::store::postgres::single_row;
 
 const NO_ROWS: &str = "nebula_jobs_format has no rows; if no restore will load them, run the script \
     of `nebula jobs migration`";
+
+/// A query for what the catalog says about the table in the schema `$1`.
+fn catalog_sql() -> String {
+    format!(
+        "select oid, {SERVER_START} as server_start,
+            {HAS_CRON_COLUMNS} as has_columns, {CLAIM_SOURCE} is not null as has_functions,
+            {HAS_FAIR_COLUMNS} as has_fair_columns, {} as is_current, {NEXT_INDEX_STATEMENT} as index_step,
+            to_regclass(target || '.nebula_jobs_format') is not null as has_formats,
+            (pg_class.oid = to_regclass('nebula_jobs')) is true as is_on_path,
+            pg_has_role(relowner, 'usage') is true as is_owner,
+            exists (select from pg_replication_slots where plugin = 'pgoutput' and database = current_database())
+                and exists (select from pg_publication_tables
+                    where tablename = relname and quote_ident(schemaname) = relnamespace::regnamespace::text) as is_replicated
+        from concat($1) as target left join pg_class on oid = to_regclass(target || '.nebula_jobs')",
+        catalog::has_current_functions()
+    )
+}
 
 impl Migrator {
     /// Reads the state of the migration, and updates the cached stage and the verified table. Fails
@@ -29,20 +47,7 @@ impl Migrator {
 
     async fn progress_on(&self, connection: &Connection) -> Result<Progress, JobsError> {
         let schema = &self.schema;
-        let sql = format!(
-            "select oid, {SERVER_START} as server_start,
-                {HAS_CRON_COLUMNS} as has_columns, {CLAIM_SOURCE} is not null as has_functions,
-                {HAS_FAIR_COLUMNS} as has_fair_columns, {} as is_current, {NEXT_INDEX_STATEMENT} as index_step,
-                to_regclass(target || '.nebula_jobs_format') is not null as has_formats,
-                (pg_class.oid = to_regclass('nebula_jobs')) is true as is_on_path,
-                pg_has_role(relowner, 'usage') is true as is_owner,
-                exists (select from pg_replication_slots where plugin = 'pgoutput' and database = current_database())
-                    and exists (select from pg_publication_tables
-                        where tablename = relname and quote_ident(schemaname) = relnamespace::regnamespace::text) as is_replicated
-            from concat($1) as target left join pg_class on oid = to_regclass(target || '.nebula_jobs')",
-            catalog::has_current_functions()
-        );
-        let rows = connection.query(&sql, &[(schema, Type::TEXT)]).await?;
+        let rows = connection.query(&catalog_sql(), &[(schema, Type::TEXT)]).await?;
         let row = single_row(&rows)?;
         let flag = |name: &str| row.get::<_, bool>(name);
         let fence = Fence { table: row.get("oid"), server_start: row.get("server_start") };
@@ -86,8 +91,11 @@ impl Migrator {
 
         // A newer format may have other objects, so a missing one proves nothing. A connected
         // `pg_restore` matters here only if there is a step to take.
-        let ignores_sessions = next.is_none();
-        let doubt = if is_newer_format { None } else { integrity.doubt(ignores_sessions) };
+        let doubt = match next {
+            _ if is_newer_format => None,
+            None => integrity.missing_object(),
+            Some(_) => integrity.doubt(),
+        };
         // A doubt forbids the migration, without which this table cannot run jobs.
         if let Some(error) = &doubt
             && stage < Stage::HasFunctions
@@ -143,8 +151,7 @@ impl Migrator {
         let is_same_restore = integrity.has_restore_session && *self.awaits_restore.lock();
         let must_wait = is_replaced || is_same_restore || integrity.may_lack_rows(version).await?;
         *self.awaits_restore.lock() = must_wait && integrity.has_restore_session;
-        let ignores_sessions = false;
-        if must_wait && let Some(error) = integrity.doubt(ignores_sessions) {
+        if must_wait && let Some(error) = integrity.doubt() {
             return Err(error);
         }
 
@@ -158,21 +165,16 @@ impl Migrator {
     }
 
     /// An SQL condition: whether the table is still the verified one.
-    pub(crate) fn fence(&self) -> String {
-        let is_application_transaction = false;
-        self.verified.lock().unwrap_or_default().condition(&self.schema, is_application_transaction)
-    }
-
-    /// The [`fence`](Self::fence) for a transaction of the application.
-    pub(crate) fn application_fence(&self) -> String {
-        let is_application_transaction = true;
-        self.verified.lock().unwrap_or_default().condition(&self.schema, is_application_transaction)
+    pub(in crate::store::postgres) fn fence(&self, user: FenceFor) -> String {
+        self.verified.lock().unwrap_or_default().condition(&self.schema, user)
     }
 
     /// Fails if the table was replaced by one that may be incomplete.
     pub(crate) async fn verify(&self, connection: &Connection) -> Result<(), JobsError> {
-        let fence_holds =
-            !connection.query(&format!("select where {}", self.fence()), &[]).await?.is_empty();
+        let fence_holds = !connection
+            .query(&format!("select where {}", self.fence(FenceFor::Queue)), &[])
+            .await?
+            .is_empty();
         if fence_holds {
             return Ok(());
         }

@@ -1,0 +1,4 @@
+//! Job ids.
+
+/// The id of a job within its queue.
+pub type JobId = i64;
