@@ -41,14 +41,14 @@
 //! If a data directory moves to another node, the voter adopts that node's name within a second.
 //! If it is copied, and both voters run, the copy stops voting permanently.
 
-// Control flow: `engine.rs` appends commands for the state machine `table.rs` to `openraft`'s log,
-// and confirms its leadership before answering a renewal. `store.rs` is the storage of `openraft`,
-// `journal.rs` is the write-ahead log, `role.rs` expires sessions, and `bootstrap.rs`
-// initializes the log.
+// Control flow: `locks` serves the nodes. `engine` appends their commands for `state_machine` to
+// `openraft`'s log, confirms its leadership before answering a renewal, and expires sessions. `raft`
+// stores that log in the write-ahead log `journal`, and `membership` initializes it.
 
 #![cfg_attr(not(test), warn(clippy::let_underscore_must_use, clippy::unused_result_ok))]
 
 mod admin;
+mod disqualification;
 mod engine;
 mod error;
 mod journal;
@@ -63,8 +63,9 @@ mod tests;
 mod voter;
 mod wire_keys;
 
+pub use admin::running::RunningVoter;
 pub use admin::status::{VoterState, VoterStatus};
-pub use admin::voters::{RunningVoter, Voters};
+pub use admin::voters::Voters;
 pub use error::VoterError;
 pub use voter::Voter;
 

@@ -15,7 +15,8 @@ use openraft::{Config, SnapshotPolicy};
 use tracing::instrument::WithSubscriber as _;
 use tracing::subscriber::NoSubscriber;
 
-use crate::admin::voters::{RunningVoter, check_names};
+use crate::admin::running::RunningVoter;
+use crate::admin::voters::check_names;
 use crate::engine::VoterEngine;
 use crate::error::VoterError;
 use crate::journal::writer::JournalWriter;
@@ -26,9 +27,10 @@ use crate::lifecycle::shutdown;
 use crate::locks::LockService;
 use crate::membership::bootstrap::bootstrap_and_watch;
 use crate::membership::change::change_voters;
-use crate::membership::disqualification::watch_for_duplicates;
+use crate::membership::duplicates::watch_for_duplicates;
 use crate::peers::exchange;
-use crate::peers::exchange::{ChangeRefused, VoterChange, VoterExchange, VoterInfo, VoterNetwork};
+use crate::peers::exchange::{ChangeRefused, VoterChange, VoterExchange, VoterInfo};
+use crate::peers::network::VoterNetwork;
 use crate::raft::store;
 use crate::raft::store::{TableStore, VoterLogStore};
 use crate::raft::types::{LogId, Raft};
@@ -154,6 +156,7 @@ impl Voter {
         if !among.iter().any(|name| name == node.name()) {
             return Err(VoterError::NotAmong { node: node.name().to_owned(), voters: among });
         }
+
         let new_id = rand::random_range(1..u64::MAX);
         let file = match &self.storage {
             VoterStorage::Directory(dir) => Some(dir.join(JOURNAL_FILE)),
@@ -168,25 +171,16 @@ impl Voter {
             #[cfg(test)]
             VoterStorage::Simulated(disk) => crate::tests::power_loss::open(disk, new_id),
         };
-        let state = Arc::clone(&table.state);
-        let waiters = Arc::clone(&table.waiters);
-        let (view, backlog) = (log.view(), log.backlog());
+
         let writer = log.writer.clone();
         let disqualification = log.disqualification.clone();
-        let network = VoterNetwork::new(node);
-        let transfer_accepted = Arc::clone(&network.transfer_accepted);
-        let raft = Raft::new(id, Arc::new(self.config), network, log, table);
-        let raft = raft
-            .with_subscriber(NoSubscriber::new())
-            .await
-            .map_err(|error| VoterError::Service(error.to_string()))?;
-        let (engine, queues) =
-            VoterEngine::new(id, (raft, view), state, waiters, backlog, transfer_accepted, node);
+        let (engine, queues) = VoterEngine::start(node, id, self.config, log, table).await?;
         // A new id has no duplicate.
         engine.is_starting.store(id != new_id, Ordering::Release);
         if let Some(cause) = disqualification {
             engine.stop_voting(cause);
         }
+
         let exchange = VoterService { engine: Arc::clone(&engine), among: among.clone() };
         let mut service = Service::new(exchange.clone());
         if !engine.is_duplicate() {
@@ -199,7 +193,10 @@ impl Voter {
             voters = among.join(", "),
             "Raft voter started"
         );
-        node.runtime().spawn(Arc::clone(&engine).run(queues));
+
+        let owned = Arc::clone(&engine);
+        node.runtime()
+            .spawn(async move { owned.run(queues, owned.reconcile_periodically()).await });
         node.runtime().spawn(stop_with_service(service, exchange));
         // These tasks hold the node's port and the voter's file, so they must not outlive Raft.
         let watch = watch_for_duplicates(Arc::clone(&engine), writer.clone());
@@ -207,6 +204,7 @@ impl Voter {
         let watch = bootstrap_and_watch(Arc::clone(&engine), among, writer);
         node.runtime().spawn(engine.halted.clone().run_until_cancelled_owned(watch));
         node.runtime().spawn(monitor(Arc::clone(&engine), file));
+
         node.serve(Service::new(LockService::new(Arc::clone(&engine)))).await?;
         serve_readiness_gate(&engine, node).await?;
         Ok(RunningVoter { engine })
@@ -273,6 +271,7 @@ async fn stop_with_service(service: ServiceHandle, exchange: VoterService) {
         _ = status.wait_for(|status| status.has_ended()) => engine.stopped.cancel(),
         () = engine.stopped.cancelled() => {}
     }
+
     let announce = async {
         service.stop().await?;
         engine.node.serve(Service::new(exchange)).await
@@ -316,7 +315,7 @@ impl VoterExchange for VoterService {
         if to != self.engine.id {
             return None;
         }
-        exchange::receive(&self.engine, &message).await
+        self.engine.receive(&message).await
     }
 
     async fn change(&self, change: VoterChange) -> Result<(), ChangeRefused> {

@@ -5,7 +5,7 @@
 use std::cmp::Reverse;
 use std::fmt;
 
-use crate::membership::disqualification::{Disqualification, is_expelled_by};
+use crate::disqualification::Disqualification;
 use crate::peers::exchange::VoterInfo;
 
 /// The status of a voter or prospective voter: see [`Voters::status`](crate::Voters::status).
@@ -99,11 +99,13 @@ pub(crate) struct DiscoveredVoter {
 /// majority, or else the oldest group, and within it the latest change.
 pub(crate) fn most_authoritative(discovered: &[DiscoveredVoter]) -> Option<&VoterInfo> {
     let infos = discovered.iter().filter_map(|voter| voter.info.as_ref());
-    let is_expelled = |voter| infos.clone().any(|info| is_expelled_by(voter, info));
-    let members =
-        infos.clone().filter(|it| !it.voters.is_empty() && !it.is_duplicate && !is_expelled(it));
-    let has_majority =
-        |began| members.clone().any(|it| it.began == began && it.has_majority_in(infos.clone()));
+    let is_expelled = |voter| infos.clone().any(|info| VoterInfo::is_expelled_by(voter, info));
+    let members = infos
+        .clone()
+        .filter(|info| !info.voters.is_empty() && !info.is_duplicate && !is_expelled(info));
+    let has_majority = |began| {
+        members.clone().any(|info| info.began == began && info.has_majority_in(infos.clone()))
+    };
     members.clone().max_by_key(|info| {
         // After a restart, a voter does not know its Raft group's creation timestamp.
         let group = (info.began != 0, has_majority(info.began), Reverse(info.began));
@@ -119,20 +121,25 @@ pub(crate) fn summarize(discovered: &[DiscoveredVoter]) -> Vec<VoterStatus> {
     let is_outside = |half: usize, id| {
         voters.contains_key(id) && group.joint.get(half).is_some_and(|ids| !ids.contains(id))
     };
-    let is_copy = |voter: &DiscoveredVoter| voter.info.as_ref().is_some_and(|it| it.is_duplicate);
+    let is_copy =
+        |voter: &DiscoveredVoter| voter.info.as_ref().is_some_and(|info| info.is_duplicate);
+
     let members = discovered.iter().filter(|voter| voters.contains_key(&voter.id));
     let latest_entry =
         members.filter_map(|voter| Some(voter.info.as_ref()?.health.last_entry)).max();
     let is_discovered =
         |id: &u64| discovered.iter().any(|voter| voter.id == *id && !is_copy(voter));
     let mut absent: Vec<_> = voters.iter().filter(|(id, _)| !is_discovered(id)).collect();
+
     let mut statuses = Vec::new();
     for (index, voter) in discovered.iter().enumerate() {
         let DiscoveredVoter { id, name, info } = voter;
-        let original = discovered.iter().take(index).find(|it| it.id == *id && !is_copy(it));
+        let original =
+            discovered.iter().take(index).find(|other| other.id == *id && !is_copy(other));
         let lost = absent.iter().position(|(_, absent)| *absent == name);
         let health = info.as_ref().map(|info| &info.health);
         let is_new = info.as_ref().is_some_and(|info| info.voters.is_empty());
+
         let state = match health {
             _ if is_copy(voter) || original.is_some() => VoterState::Duplicate,
             None if voters.is_empty() || voters.contains_key(id) => VoterState::Silent,
@@ -144,14 +151,18 @@ pub(crate) fn summarize(discovered: &[DiscoveredVoter]) -> Vec<VoterStatus> {
             Some(health) if health.follows => VoterState::Follows,
             Some(_) => VoterState::NoLeader,
         };
+
+        // A voter that has lost its directory stands in for the absent member with its name.
         let lost = lost.filter(|_| state == VoterState::LostDirectory);
         let member_id = lost.map_or(id, |lost| absent.remove(lost).0);
         let is_member = voters.contains_key(id) && state.has_vote();
         let last_entry = health.filter(|_| is_member).map(|health| health.last_entry);
+
         let observed_problem = if let Some(original) = original {
             Some(Disqualification::DuplicateOf(original.name.clone()).message(name))
         } else {
-            let is_foreign = !is_member && info.as_ref().is_some_and(|it| it.is_foreign_to(&group));
+            let is_foreign =
+                !is_member && info.as_ref().is_some_and(|info| info.is_foreign_to(&group));
             is_foreign.then(|| {
                 format!(
                     "{name} has the log of another Raft group; if that group is obsolete, \
@@ -159,6 +170,7 @@ pub(crate) fn summarize(discovered: &[DiscoveredVoter]) -> Vec<VoterStatus> {
                 )
             })
         };
+
         statuses.push(VoterStatus {
             name: name.clone(),
             state,
@@ -172,6 +184,7 @@ pub(crate) fn summarize(discovered: &[DiscoveredVoter]) -> Vec<VoterStatus> {
             is_leaving: is_outside(1, member_id),
         });
     }
+
     statuses.extend(absent.into_iter().map(|(id, name)| VoterStatus {
         name: name.clone(),
         state: VoterState::Missing,

@@ -1,5 +1,4 @@
-//! Voter status and membership changes, from any node ([`Voters`]) or from a voter
-//! ([`RunningVoter`]).
+//! Voter status and membership changes, from any node: [`Voters`].
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -140,12 +139,14 @@ impl Voters {
                 format!("{} is the leader; remove or replace voters as usual", leader.name);
             return Err(VoterError::NotChanged(reason));
         }
+
         let voters =
             most_authoritative(&discovered).map(|info| info.voters.clone()).unwrap_or_default();
         let is_survivor =
             |info: &&VoterInfo| voters.contains_key(&info.id) && !info.health.has_stopped;
         let survivors: Vec<_> =
-            discovered.iter().filter_map(|it| it.info.as_ref()).filter(is_survivor).collect();
+            discovered.iter().filter_map(|voter| voter.info.as_ref()).filter(is_survivor).collect();
+
         let most_up_to_date = survivors.iter().map(|info| (info.health.last_entry, info.id)).max();
         let instances = discovered_voters(&self.node);
         let Some(target) = most_up_to_date.and_then(|(_, id)| instances.get(&id)) else {
@@ -153,6 +154,7 @@ impl Voters {
              directory and free disk space";
             return Err(VoterError::NotChanged(reason.to_owned()));
         };
+
         self.authorize_if_local(target, "recover")?;
         let survivor_ids: BTreeSet<_> = survivors.iter().map(|info| info.id).collect();
         let client = VoterExchangeClient::new(&self.node);
@@ -193,6 +195,7 @@ impl Voters {
             Some(info) => (false, info.health.has_stopped, Some(voter.started), None),
             None => (true, false, None, Some(Reverse(voter.started))),
         });
+
         let mut ids = BTreeSet::new();
         let discovered = found.into_iter().filter_map(|(voter, info)| {
             let id = info.as_ref().map(|info| info.id).or_else(|| announced_id(&voter))?;
@@ -214,19 +217,16 @@ impl Voters {
         let mut leaderless_since = Instant::now();
         let mut reason = "no Raft leader".to_owned();
         let mut may_have_run = false;
+
         while leaderless_since.elapsed() < FIND_LEADER_TIMEOUT && Instant::now() < deadline {
             // Only the leader acts on the request.
             for voter in self.node.cluster().instances(SERVICE) {
                 self.authorize_if_local(&voter, "change")?;
                 let sent_at = Instant::now();
                 let remaining = deadline.saturating_duration_since(sent_at);
-                match client
-                    .change(change.clone())
-                    .to(voter.node)
-                    .no_wait()
-                    .timeout(remaining)
-                    .await
-                {
+                let call = client.change(change.clone()).to(voter.node).no_wait();
+
+                match call.timeout(remaining).await {
                     Ok(()) => return Ok(client.describe().to(voter.node).no_wait().await.ok()),
                     Err(CallError::App(ChangeRefused::NotLeading)) => {
                         if sent_at.elapsed() >= EARLY_REJECTION_WINDOW {
@@ -266,158 +266,28 @@ impl Voters {
     }
 }
 
-/// Interval for polling the state of the voters.
-const READY_POLL_INTERVAL: Duration = Duration::from_millis(100);
-
-/// Handle to a voter on a node of this process. Dropping the handle does not stop the voter, which
-/// runs until its node stops.
-#[derive(Clone)]
-pub struct RunningVoter {
-    pub(crate) engine: Arc<VoterEngine>,
-}
-
-impl RunningVoter {
-    /// Returns the sorted names of the voters. Empty until all voters have started for the first
-    /// time.
-    pub fn voters(&self) -> Vec<String> {
-        let names: BTreeSet<_> = self.engine.voters().into_values().collect();
-        names.into_iter().collect()
-    }
-
-    /// Returns whether this voter is the leader and currently grants locks.
-    pub fn leads(&self) -> bool {
-        self.engine.leader().is_ok()
-    }
-
-    /// Waits until the voters can grant locks and this voter is one of them.
-    ///
-    /// This method is cancel safe.
-    ///
-    /// # Errors
-    ///
-    /// Fails if `timeout` expires first. The error says what is missing.
-    pub async fn ready(&self, timeout: Duration) -> Result<(), VoterError> {
-        let started_at = Instant::now();
-        loop {
-            let unavailable_reason = self.engine.unavailable_reason.borrow().clone();
-            let reason = match unavailable_reason {
-                Some(reason) => reason,
-                None if !self.engine.may_vote() => {
-                    "the voter is checking that no other node uses its id".to_owned()
-                }
-                None => {
-                    let remaining = timeout.saturating_sub(started_at.elapsed());
-                    // Any name works, because the lookup makes the leader confirm its leadership.
-                    match tokio::time::timeout(
-                        remaining,
-                        self.engine.node.cluster().leader("nebula.voters"),
-                    )
-                    .await
-                    {
-                        Ok(Ok(_)) => return Ok(()),
-                        Ok(Err(error)) => error.to_string(),
-                        Err(_) => self.engine.not_leader_error().reason,
-                    }
-                }
-            };
-            if started_at.elapsed() >= timeout {
-                return Err(VoterError::NotReady(reason));
-            }
-            sleep(READY_POLL_INTERVAL).await;
-        }
-    }
-
-    /// Replaces the voter `old` with the node `new`, while the cluster keeps running.
-    ///
-    /// Start a [`Voter`](crate::Voter) on the new node first. If a voter has lost its data
-    /// directory, pass its name as both `old` and `new`.
-    ///
-    /// ```no_run
-    /// # async fn example(voter: nebula_voter::RunningVoter) -> nebula::Result<()> {
-    /// voter.replace("db-2", "db-4").await?;
-    /// # Ok(())
-    /// # }
-    /// ```
-    ///
-    /// # Errors
-    ///
-    /// Returns [`VoterError::NotChanged`] with the reason, or [`VoterError::Unconfirmed`] if the
-    /// outcome was not confirmed in time.
-    ///
-    /// # Cancel safety
-    ///
-    /// If the future is dropped, the leader finishes or rolls back a change that it has begun.
-    pub async fn replace(&self, old: &str, new: &str) -> Result<(), VoterError> {
-        self.change(VoterChange::Replace { old: old.to_owned(), new: new.to_owned() }).await
-    }
-
-    /// Sets the voters to exactly `nodes`, while the cluster keeps running.
-    ///
-    /// Use this to add or remove voters. Start a [`Voter`](crate::Voter) on the new nodes first.
-    ///
-    /// ```no_run
-    /// # async fn example(voter: nebula_voter::RunningVoter) -> nebula::Result<()> {
-    /// voter.set_voters(["db-1", "db-2", "db-3"]).await?;
-    /// # Ok(())
-    /// # }
-    /// ```
-    ///
-    /// # Errors
-    ///
-    /// Returns [`VoterError::NotChanged`] with the reason, or [`VoterError::Unconfirmed`] if the
-    /// outcome was not confirmed in time. Also fails if the list is empty, or invalid as for
-    /// [`Voter::among`](crate::Voter::among).
-    ///
-    /// # Cancel safety
-    ///
-    /// If the future is dropped, the leader finishes or rolls back a change that it has begun.
-    pub async fn set_voters(
-        &self,
-        nodes: impl IntoIterator<Item = impl Into<String>>,
-    ) -> Result<(), VoterError> {
-        let names = check_names(nodes.into_iter().map(Into::into).collect())?;
-        self.change(VoterChange::Set(names)).await
-    }
-
-    async fn change(&self, change: VoterChange) -> Result<(), VoterError> {
-        // Adopt the leader's view, because the change may have removed this voter.
-        if let Some(info) = Voters::of(&self.engine.node).change(change).await? {
-            self.engine.adopt_membership(&info);
-        }
-        Ok(())
-    }
-}
-
-impl fmt::Debug for RunningVoter {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("RunningVoter")
-            .field("node", &self.engine.node.name())
-            .field("voters", &self.voters())
-            .field("leads", &self.leads())
-            .finish()
-    }
-}
-
 /// Validates the voter names, and returns them sorted.
 pub(crate) fn check_names(mut names: Vec<String>) -> Result<Vec<String>, VoterError> {
     names.sort();
     if let Some([name, _]) = names.array_windows().find(|[a, b]| a == b) {
         return Err(VoterError::NamedTwice(name.clone()));
     }
-    match names.len() {
-        0 => Err(VoterError::NoNames),
-        count if count > MAX_VOTERS => Err(VoterError::TooMany(count)),
-        count => {
-            if count.is_multiple_of(2) {
-                tracing::warn!(
-                    target: "nebula_voter::voter",
-                    "{count} voters tolerate no more failures than {}; add or remove one voter",
-                    count - 1
-                );
-            }
-            Ok(names)
-        }
+
+    let count = names.len();
+    if count == 0 {
+        return Err(VoterError::NoNames);
     }
+    if count > MAX_VOTERS {
+        return Err(VoterError::TooMany(count));
+    }
+    if count.is_multiple_of(2) {
+        tracing::warn!(
+            target: "nebula_voter::voter",
+            "{count} voters tolerate no more failures than {}; add or remove one voter",
+            count - 1
+        );
+    }
+    Ok(names)
 }
 
 #[cfg(test)]

@@ -5,40 +5,37 @@ use std::sync::atomic::Ordering;
 
 use openraft::async_runtime::WatchReceiver as _;
 
-use crate::engine::pre_vote::is_majority;
+use crate::disqualification::Disqualification;
 use crate::engine::role::VoterRole;
 use crate::engine::{VoterEngine, voter_names};
-use crate::membership::disqualification::Disqualification;
 use crate::peers::directory::discovered_voters;
+use crate::peers::exchange::is_majority;
 use crate::peers::exchange::{VoterHealth, VoterInfo};
 
 impl VoterEngine {
     /// Returns this voter's `VoterInfo`, without the bootstrap voter list.
     pub(crate) fn describe(&self) -> VoterInfo {
-        let (group_created_at, expelled, committed) = {
+        let (began, expelled, committed) = {
             let state = self.state.borrow();
             (state.table.token_base(), state.table.expelled().to_vec(), *state.membership.log_id())
         };
-        let membership = self.raft.metrics().borrow_watched().membership_config.clone();
-        let changed = committed.filter(|committed| Some(*committed) == *membership.log_id());
-        let membership_index = changed.map_or(0, |entry| entry.index);
         let expelled = match self.disqualification.get() {
             // Tells the expelled voters that have not reached the survivors.
             Some(Disqualification::Expelled(ids)) => ids.clone(),
             _ => expelled,
         };
+
+        let membership = self.membership();
+        let changed = committed.filter(|committed| Some(*committed) == *membership.log_id());
         let configs = membership.membership().get_joint_config();
-        let among = Vec::new();
-        let voters = voter_names(&membership);
-        let health = self.health();
         VoterInfo {
             id: self.id,
-            among,
-            voters,
-            began: group_created_at,
-            changed: membership_index,
+            among: Vec::new(),
+            voters: voter_names(&membership),
+            began,
+            changed: changed.map_or(0, |entry| entry.index),
             expelled,
-            health,
+            health: self.health(),
             joint: if configs.len() > 1 { configs.clone() } else { Vec::new() },
             logged_began: self.logged_began,
             is_starting: self.is_starting.load(Ordering::Acquire),
@@ -54,6 +51,7 @@ impl VoterEngine {
         let unavailable_reason =
             self.unavailable_reason.borrow().clone().filter(|_| !is_just_initialized);
         let role = self.role.borrow().clone();
+
         VoterHealth {
             leads: matches!(role, VoterRole::Leader(_)) && unavailable_reason.is_none(),
             follows: matches!(role, VoterRole::Follower(_)) && self.has_leader_contact(),
@@ -73,6 +71,7 @@ impl VoterEngine {
         let discovered = discovered_voters(&self.node);
         let mut failures = self.peer_failures.borrow().clone();
         failures.extend(self.failure.get().map(|reason| (self.id, reason.clone())));
+
         let absent = voters.iter().filter_map(|(id, name)| {
             if discovered.contains_key(id) {
                 Some((name.as_str(), Some(failures.remove(id)?)))
@@ -86,11 +85,12 @@ impl VoterEngine {
     /// The sets of voters that each need a majority: two during joint consensus, otherwise one.
     fn configs(&self) -> Vec<BTreeMap<u64, String>> {
         let voters = self.voters();
-        let membership = self.raft.metrics().borrow_watched().membership_config.clone();
+        let membership = self.membership();
         let configs = membership.membership().get_joint_config();
         if configs.len() < 2 || voters != voter_names(&membership) {
             return vec![voters];
         }
+
         let members = |ids: &BTreeSet<u64>| {
             voters.clone().into_iter().filter(|(id, _)| ids.contains(id)).collect()
         };
@@ -109,10 +109,12 @@ impl VoterEngine {
         let Some(voters) = self.configs().into_iter().find(lacks_majority) else {
             return "a leader election is in progress".to_owned();
         };
+
         let absent = self.absent_voters(&voters);
         let majority = voters.len() / 2 + 1;
         let mut message =
             format!("a majority of {majority} of {} voters must be connected", voters.len());
+
         let unreachable =
             absent.iter().filter(|(_, reason)| reason.is_none()).map(|(name, _)| *name);
         let unreachable = Vec::from_iter(unreachable).join(", ");

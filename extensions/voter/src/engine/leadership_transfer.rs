@@ -11,9 +11,7 @@ use tokio::time::timeout;
 
 use crate::engine::VoterEngine;
 use crate::peers::directory::discovered_voters;
-
-/// Timeout for the successor to accept the transfer.
-pub(crate) const TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
+use crate::peers::network::TRANSFER_TIMEOUT;
 
 impl VoterEngine {
     /// If this voter is the leader, transfers leadership to a voter for which `may_lead` is true.

@@ -1,8 +1,10 @@
 //! The Raft core of a voter: [`VoterEngine`].
 
+mod disqualify;
 mod health;
-pub(crate) mod leadership_transfer;
-pub(crate) mod pre_vote;
+mod leadership_transfer;
+mod pre_vote;
+mod receive;
 mod role;
 
 use std::collections::BTreeMap;
@@ -12,20 +14,23 @@ use std::sync::{Arc, OnceLock};
 use macula::discard::Discard as _;
 use macula::sync::Mutex;
 use nebula::Node;
-pub(crate) use nebula::extend::locks::time_of_day;
 use nebula::extend::locks::{NotLeading, SessionId};
-use openraft::ReadPolicy;
 use openraft::async_runtime::WatchReceiver as _;
+use openraft::{Config, ReadPolicy};
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
+use tracing::instrument::WithSubscriber as _;
+use tracing::subscriber::NoSubscriber;
 
+use crate::disqualification::Disqualification;
 use crate::engine::pre_vote::LastLeaderContact;
 use crate::engine::role::VoterRole;
+use crate::error::VoterError;
 use crate::journal::writer::WriteBacklog;
-use crate::membership::disqualification::Disqualification;
 use crate::peers::exchange::{DiskUsage, VoterInfo};
-use crate::raft::store::{CommittedState, LogView};
+use crate::peers::network::VoterNetwork;
+use crate::raft::store::{CommittedState, LogView, TableStore, VoterLogStore};
 use crate::raft::types::{Batch, LoggedMembership, Raft};
 use crate::state_machine::session_times::SessionTimes;
 use crate::state_machine::table::{Command, LeaderId, LockTable, Outcome};
@@ -47,12 +52,12 @@ pub(crate) struct VoterEngine {
     pub(crate) log: LogView,
     pub(crate) waiters: Arc<LockWaiters>,
     pub(crate) node: Node,
-    pub(crate) leader_contact: LastLeaderContact,
+    leader_contact: LastLeaderContact,
     pub(crate) backlog: WriteBacklog,
-    pub(crate) role: watch::Sender<VoterRole>,
-    pub(crate) commands: mpsc::Sender<PendingCommand>,
+    role: watch::Sender<VoterRole>,
+    commands: mpsc::Sender<PendingCommand>,
     /// Notified when a successor has accepted a leadership transfer.
-    pub(crate) transfer_accepted: Arc<Notify>,
+    transfer_accepted: Arc<Notify>,
     /// Held during a membership change.
     pub(crate) membership_lock: tokio::sync::Mutex<()>,
     /// Renewals and reads that wait for a majority to confirm this voter's leadership.
@@ -78,8 +83,8 @@ pub(crate) struct VoterEngine {
     /// Why other voters have stopped voting, by voter id.
     pub(crate) peer_failures: watch::Sender<BTreeMap<u64, String>>,
     pub(crate) disk_usage: watch::Sender<DiskUsage>,
-    pub(crate) started_at: Instant,
-    pub(crate) session_times: Mutex<SessionTimes>,
+    started_at: Instant,
+    session_times: Mutex<SessionTimes>,
     /// The latest membership change reported by another voter.
     reported_membership: Mutex<Option<VoterInfo>>,
     /// Cancelled when the voter stops.
@@ -95,15 +100,25 @@ pub(crate) struct EngineQueues {
 }
 
 impl VoterEngine {
-    pub(crate) fn new(
-        id: u64,
-        (raft, log): (Raft, LogView),
-        state: Arc<watch::Sender<CommittedState>>,
-        waiters: Arc<LockWaiters>,
-        backlog: WriteBacklog,
-        transfer_accepted: Arc<Notify>,
+    /// Starts Raft on these stores.
+    pub(crate) async fn start(
         node: &Node,
-    ) -> (Arc<Self>, EngineQueues) {
+        id: u64,
+        config: Config,
+        log_store: VoterLogStore,
+        table: TableStore,
+    ) -> Result<(Arc<Self>, EngineQueues), VoterError> {
+        let state = Arc::clone(&table.state);
+        let waiters = Arc::clone(&table.waiters);
+        let log = log_store.view();
+        let backlog = log_store.writer.backlog();
+        let network = VoterNetwork::new(node);
+        let transfer_accepted = Arc::clone(&network.transfer_accepted);
+
+        let raft = Raft::new(id, Arc::new(config), network, log_store, table);
+        let raft = raft.with_subscriber(NoSubscriber::new()).await;
+        let raft = raft.map_err(|error| VoterError::Service(error.to_string()))?;
+
         let (commands, command_queue) = mpsc::channel(QUEUE_CAPACITY);
         let (reads, read_queue) = mpsc::channel(QUEUE_CAPACITY);
         let logged_began = log.table_with_uncommitted(&state.borrow()).token_base();
@@ -139,19 +154,20 @@ impl VoterEngine {
             halted: stopped.child_token(),
             stopped,
         };
-        (Arc::new(engine), EngineQueues { commands: command_queue, reads: read_queue })
+        Ok((Arc::new(engine), EngineQueues { commands: command_queue, reads: read_queue }))
     }
 
-    /// Serves the queues until the voter stops.
-    pub(crate) async fn run(self: Arc<Self>, queues: EngineQueues) {
+    /// Serves the queues, and polls `maintenance`, until the voter stops.
+    pub(crate) async fn run(&self, queues: EngineQueues, maintenance: impl Future<Output = ()>) {
         tokio::select! {
             () = self.write_commands(queues.commands) => {}
             () = self.confirm_reads(queues.reads) => {}
             () = self.track_role() => {}
             () = self.run_elections() => {}
-            () = self.reconcile_periodically() => {}
+            () = maintenance => {}
             () = self.halted.cancelled() => {}
         }
+
         self.halted.cancel();
         self.role.send_replace(VoterRole::NoLeader);
         if let Err(error) = self.raft.shutdown().await {
@@ -259,9 +275,14 @@ impl VoterEngine {
         NotLeading { leader, reason, is_denied: false }
     }
 
+    /// The latest membership in the log, which may not be committed.
+    fn membership(&self) -> Arc<LoggedMembership> {
+        self.raft.metrics().borrow_watched().membership_config.clone()
+    }
+
     /// Voter names by id. Empty until all voters have started for the first time.
     pub(crate) fn voters(&self) -> BTreeMap<u64, String> {
-        let membership = self.raft.metrics().borrow_watched().membership_config.clone();
+        let membership = self.membership();
         let is_newer_membership = |reported: &&VoterInfo| {
             membership.log_id().is_some_and(|local| local.index < reported.changed)
                 && self.may_share_group(reported)
@@ -304,6 +325,7 @@ impl VoterEngine {
                 // applied.
                 () = self.lost_leadership(leader) => continue,
             };
+
             match written {
                 Ok(written) => {
                     for (sender, outcome) in senders.into_iter().zip(written.data) {

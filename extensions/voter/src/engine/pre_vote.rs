@@ -64,6 +64,7 @@ impl VoterEngine {
             let may_lead = self.may_vote() && !self.backlog.is_hung();
             let would_win =
                 may_lead && !self.has_leader_contact() && self.majority_would_elect().await;
+
             // This voter may have voted for another candidate in the meantime.
             if would_win && !self.has_leader_contact() {
                 // A leader that has lost its majority cannot be a candidate, but can regain that
@@ -81,8 +82,9 @@ impl VoterEngine {
     }
 
     async fn majority_would_elect(&self) -> bool {
-        let membership = self.raft.metrics().borrow_watched().membership_config.clone();
+        let membership = self.membership();
         let last_entry = self.raft.data_metrics().borrow_watched().last_log;
+
         let client = VoterExchangeClient::new(&self.node);
         let mut responses = JoinSet::new();
         for (id, voter) in discovered_voters(&self.node) {
@@ -95,6 +97,7 @@ impl VoterEngine {
                 });
             }
         }
+
         let mut granted = BTreeSet::from([self.id]);
         // During a membership change, joint consensus has two sets of voters.
         let configs = membership.membership().get_joint_config();
@@ -106,25 +109,6 @@ impl VoterEngine {
                 Some(response) => granted.extend(response.ok().flatten()),
                 None => return false,
             }
-        }
-    }
-}
-
-pub(crate) fn is_majority(votes: &BTreeSet<u64>, voters: &BTreeSet<u64>) -> bool {
-    votes.intersection(voters).count() > voters.len() / 2
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn majority_is_more_than_half_of_the_voters() {
-        let voters = BTreeSet::from([1, 2, 3, 4]);
-        for (votes, expected) in [(&[1, 2][..], false), (&[1, 2, 3], true), (&[1, 2, 7, 8], false)]
-        {
-            let votes = votes.iter().copied().collect();
-            assert_eq!(is_majority(&votes, &voters), expected, "{votes:?}");
         }
     }
 }

@@ -5,12 +5,13 @@ use std::time::Duration;
 
 use macula::discard::Discard as _;
 use nebula::extend::locks::EXPIRES_AFTER;
+use nebula::extend::locks::time_of_day;
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::{Instant as _, ServerState};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
-use crate::engine::{VoterEngine, time_of_day};
+use crate::engine::VoterEngine;
 use crate::journal::writer::DISK_FULL;
 use crate::raft::types::Batch;
 use crate::state_machine::table::{Command, LeaderId};
@@ -55,6 +56,7 @@ impl VoterEngine {
                 unconfirmed_since.is_some_and(|since| since.elapsed() >= HEARTBEAT_GRACE_PERIOD);
             // Without heartbeats, the other voters elect a leader with a majority and a working disk.
             self.raft.runtime_config().heartbeat(!has_lost_majority && !self.backlog.is_hung());
+
             // `run_elections` cannot make a leader a candidate. Only the election timer of
             // `openraft` can, and does so after a failed leadership transfer. It stays off while
             // `start_leading` blocks this loop, during which the voter may be deposed.
@@ -68,48 +70,42 @@ impl VoterEngine {
                     role = VoterRole::NoLeader;
                 }
             }
+
             if self.role.send_if_modified(|old| std::mem::replace(old, role.clone()) != role) {
                 leaderless_since = (role == VoterRole::NoLeader).then(Instant::now);
-                match &role {
-                    VoterRole::Leader(_) => tracing::info!(
-                        target: "nebula_voter::leading",
-                        "became Raft leader; granting locks"
-                    ),
-                    VoterRole::Follower(leader) => tracing::info!(
-                        target: "nebula_voter::leading",
-                        leader,
-                        "following Raft leader"
-                    ),
-                    VoterRole::NoLeader => {}
-                }
+                log_role(&role);
             }
-            if leaderless_since.take_if(|it| it.elapsed() >= NO_LEADER_WARNING_DELAY).is_some() {
+            if leaderless_since
+                .take_if(|since| since.elapsed() >= NO_LEADER_WARNING_DELAY)
+                .is_some()
+            {
                 tracing::warn!(
                     target: "nebula_voter::leading",
                     "no Raft leader: {}",
                     self.not_leader_error().reason
                 );
             }
+
             self.waiters.remove_closed();
             let has_stopped =
                 matches!(timeout(SESSION_CHECK_INTERVAL, changes.changed()).await, Ok(Err(_)));
             let state = self.raft.metrics().borrow_watched().running_state.clone();
             if has_stopped || state.is_err() {
-                // For example, the disk is full. The voter's persisted Raft state is then unknown.
-                let error =
-                    state.err().map_or_else(|| "Raft has crashed".to_owned(), |it| it.to_string());
-                let name = self.node.name();
-                tracing::error!(
-                    target: "nebula_voter::leading",
-                    "{name} has stopped voting: {error}"
-                );
-                let reason = if error.contains(DISK_FULL) { DISK_FULL } else { &error };
-                self.unavailable_reason
-                    .send_replace(Some(format!("{name} has stopped voting: {reason}")));
-                self.failure.set(reason.to_owned()).discard("the first failure is reported");
+                let crashed = || "Raft has crashed".to_owned();
+                self.record_failure(&state.err().map_or_else(crashed, |error| error.to_string()));
                 return;
             }
         }
+    }
+
+    /// Records why Raft has stopped, such as a full disk. The persisted state is then unknown.
+    fn record_failure(&self, error: &str) {
+        let name = self.node.name();
+        tracing::error!(target: "nebula_voter::leading", "{name} has stopped voting: {error}");
+
+        let reason = if error.contains(DISK_FULL) { DISK_FULL } else { error };
+        self.unavailable_reason.send_replace(Some(format!("{name} has stopped voting: {reason}")));
+        self.failure.set(reason.to_owned()).discard("the first failure is reported");
     }
 
     /// Commits an initial entry before serving. A new leader does not know the commit index; once
@@ -119,6 +115,7 @@ impl VoterEngine {
         // The current time exceeds all earlier fencing tokens, even if the voters that issued them
         // have lost all or part of their files.
         let token = u64::try_from(now.as_micros()).unwrap_or(u64::MAX / 2);
+
         // One entry suffices if the group has begun, which shortens a failover by a round trip.
         let has_begun = self.state.borrow().table.token_base() != 0;
         if has_begun {
@@ -127,6 +124,7 @@ impl VoterEngine {
         if !self.commit_initial(Command::Begin { token }).await {
             return false;
         }
+
         // Only now does the table reflect all committed entries. At bootstrap, `Begin` has set the
         // token.
         let is_first_start = self.state.borrow().table.token_base() == token;
@@ -178,5 +176,20 @@ impl VoterEngine {
             let queued = self.commands.try_send((command, oneshot::channel().0));
             queued.discard("the next check retries");
         }
+    }
+}
+
+fn log_role(role: &VoterRole) {
+    match role {
+        VoterRole::Leader(_) => tracing::info!(
+            target: "nebula_voter::leading",
+            "became Raft leader; granting locks"
+        ),
+        VoterRole::Follower(leader) => tracing::info!(
+            target: "nebula_voter::leading",
+            leader,
+            "following Raft leader"
+        ),
+        VoterRole::NoLeader => {}
     }
 }

@@ -60,6 +60,7 @@ impl DiskFile {
             }
             lock_file = uses_lock_file.then_some(locked);
         }
+
         let mut file = if uses_lock_file { options().open(path)? } else { lock(path, &options())? };
         let mut content = Vec::new();
         file.read_to_end(&mut content)?;

@@ -81,6 +81,7 @@ pub(super) fn recover(file: &[u8]) -> Result<JournalContent, Corruption> {
         let is_prefix = MAGIC.starts_with(file);
         return Err(if is_prefix { Corruption::Truncated(file.len()) } else { Corruption::Magic });
     };
+
     // The first record is never torn: it is a header, or may be the whole compacted state.
     let Some((first, _)) = split_record(records) else {
         return Err(Corruption::Record(MAGIC.len()));
@@ -90,6 +91,7 @@ pub(super) fn recover(file: &[u8]) -> Result<JournalContent, Corruption> {
     if (file.len() as u64) < synced {
         return Err(Corruption::Truncated(file.len()));
     }
+
     let mut content = JournalContent::default();
     let mut tail = records;
     while let Some((payload, rest)) = split_record(tail) {
@@ -98,6 +100,7 @@ pub(super) fn recover(file: &[u8]) -> Result<JournalContent, Corruption> {
         changes.into_iter().for_each(|change| content.apply(change));
         tail = rest;
     }
+
     let end = file.len() - tail.len();
     if (end as u64) < synced || has_record(tail) || is_damaged_record(tail, end) {
         return Err(Corruption::Record(end));

@@ -1,7 +1,6 @@
 //! Group commit to a voter's [journal](crate::journal): [`JournalWriter`].
 
 use std::collections::VecDeque;
-use std::fmt::{self, Debug};
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,8 +29,11 @@ type PendingWrite = (Vec<Change>, WriteCallback);
 
 /// Writes changes sequentially, with one fsync for all queued writes. Without a journal, writes
 /// complete immediately.
-#[derive(Clone)]
-pub(crate) struct JournalWriter(Option<mpsc::UnboundedSender<PendingWrite>>, WriteBacklog);
+#[derive(Clone, Debug)]
+pub(crate) struct JournalWriter {
+    queue: Option<mpsc::UnboundedSender<PendingWrite>>,
+    backlog: WriteBacklog,
+}
 
 /// When each write that has not completed was queued, oldest first.
 #[derive(Clone, Debug, Default)]
@@ -47,7 +49,7 @@ impl WriteBacklog {
 impl JournalWriter {
     /// Creates a writer that persists nothing.
     pub(crate) fn in_memory() -> Self {
-        Self(None, WriteBacklog::default())
+        Self { queue: None, backlog: WriteBacklog::default() }
     }
 
     /// Starts a writer thread, which exits when the last `JournalWriter` is dropped.
@@ -61,6 +63,7 @@ impl JournalWriter {
             });
             return writer;
         }
+
         tokio::spawn(async move {
             while let Some(first) = queue.writes.recv().await {
                 // Unlike a dedicated thread, `spawn_blocking` keeps the virtual clock from
@@ -82,24 +85,23 @@ impl JournalWriter {
     /// Returns a writer, and the queue that the caller must drive to perform its writes.
     pub(crate) fn with_queue<D: JournalDisk>(journal: Journal<D>) -> (Self, JournalWriteQueue<D>) {
         let (sender, writes) = mpsc::unbounded_channel();
-        (
-            Self(Some(sender), WriteBacklog::default()),
-            JournalWriteQueue { writes, journal, write_error: None },
-        )
+        let writer = Self { queue: Some(sender), ..Self::in_memory() };
+        (writer, JournalWriteQueue { writes, journal, write_error: None })
     }
 
     pub(crate) fn backlog(&self) -> WriteBacklog {
-        self.1.clone()
+        self.backlog.clone()
     }
 
     pub(crate) fn write(&self, changes: Vec<Change>, callback: WriteCallback) {
-        let Some(queue) = &self.0 else { return callback(Ok(())) };
+        let Some(queue) = &self.queue else { return callback(Ok(())) };
         let backlog = self.backlog();
         backlog.0.lock().push_back(Instant::now());
         let callback: WriteCallback = Box::new(move |result| {
             backlog.0.lock().pop_front();
             callback(result);
         });
+
         if let Err(mpsc::error::SendError((_, callback))) = queue.send((changes, callback)) {
             callback(Err(io::Error::other("the journal writer thread has exited")));
         }
@@ -126,12 +128,6 @@ fn is_time_virtual() -> bool {
     started_at.elapsed().is_zero()
 }
 
-impl Debug for JournalWriter {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("JournalWriter")
-    }
-}
-
 /// The queued writes and their journal.
 pub(crate) struct JournalWriteQueue<D> {
     pub(crate) writes: mpsc::UnboundedReceiver<PendingWrite>,
@@ -151,6 +147,7 @@ impl<D: JournalDisk> JournalWriteQueue<D> {
             changes.extend(more);
             callbacks.push(callback);
         }
+
         if self.write_error.is_none() {
             self.write_error = self.journal.write(changes).err().map(|error| match error.kind() {
                 ErrorKind::StorageFull | ErrorKind::QuotaExceeded => {

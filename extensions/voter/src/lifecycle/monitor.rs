@@ -28,6 +28,7 @@ pub(crate) async fn monitor(engine: Arc<VoterEngine>, journal_path: Option<PathB
             sleep(REPORT_INTERVAL).await;
         }
     };
+
     let report = async {
         let mut last_available = Instant::now();
         loop {
@@ -44,6 +45,7 @@ pub(crate) async fn monitor(engine: Arc<VoterEngine>, journal_path: Option<PathB
             sleep(REPORT_INTERVAL).await;
         }
     };
+
     tokio::select! {
         ((), ()) = async { tokio::join!(measure, report) } => {}
         () = engine.stopped.cancelled() => {}

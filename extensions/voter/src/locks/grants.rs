@@ -50,7 +50,7 @@ impl ServiceLocks {
 
     pub(crate) fn must_expire(&self, session: SessionId, now: Duration) -> bool {
         let denied_for = self.denied_holders.get(&session).map(|since| now.saturating_sub(*since));
-        denied_for.is_some_and(|it| (RELEASE_GRACE_PERIOD..RETENTION).contains(&it))
+        denied_for.is_some_and(|time| (RELEASE_GRACE_PERIOD..RETENTION).contains(&time))
     }
 }
 

@@ -8,6 +8,7 @@ use std::time::Duration;
 use macula::sync::Mutex;
 use macula::trust::access::Permission;
 use nebula::Context;
+use nebula::extend::locks::time_of_day;
 use nebula::extend::locks::{
     Claim, ClaimState, HeldLockInfo, JobRun, LockHolder, LockVoters, MAX_COUNT, MAX_WAIT,
     NAME_HEADER, NotLeading, SINGLETON_HEADER, SessionId,
@@ -15,7 +16,7 @@ use nebula::extend::locks::{
 use rand::seq::IteratorRandom as _;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::engine::{VoterEngine, time_of_day};
+use crate::engine::VoterEngine;
 use crate::locks::grants::{ServiceLocks, service_of_shard};
 use crate::state_machine::runs::KeptRun;
 use crate::state_machine::table::{Command, LockTable, Outcome};
@@ -47,6 +48,7 @@ impl LockService {
         let mesh = self.engine.node.mesh();
         let is_singleton = cx.header(SINGLETON_HEADER).is_some()
             || self.service_locks.lock().is_singleton(lock, self.started.elapsed());
+
         // The grant comes first, because `guards_actors` searches the directory.
         let lacks_grant = |service| !mesh.is_granted(caller.id, Permission::Serve(service));
         let service = match service_of_shard(lock) {
@@ -101,16 +103,15 @@ impl LockVoters for LockService {
         if self.service_locks.lock().must_expire(session, now) {
             return Ok(None);
         }
+
         self.engine.record_renewal(session)?;
         let read = |table: &LockTable| table.has_session(session).then(|| table.claims(session));
         let claims = self.engine.read(read).await?;
+
+        // A session that holds a lock without its grant expires after a grace period.
         let is_held = |name: &str| {
-            self.engine
-                .state
-                .borrow()
-                .table
-                .lock(name)
-                .is_some_and(|it| it.holder.session == session)
+            let state = self.engine.state.borrow();
+            state.table.lock(name).is_some_and(|lock| lock.holder.session == session)
         };
         let mut names = claims.iter().flatten().map(|(name, _)| name);
         let is_denied = names.any(|name| self.authorize(cx, name).is_err() && is_held(name));
@@ -133,6 +134,7 @@ impl LockVoters for LockService {
         if cx.header(SINGLETON_HEADER).is_some() {
             self.service_locks.lock().record_singleton(&name, self.started.elapsed());
         }
+
         loop {
             self.engine.leader()?;
             let state = |table: &LockTable| table.claim_state(claim, &name);
@@ -142,6 +144,7 @@ impl LockVoters for LockService {
                 let command = Command::Acquire { claim, name: name.clone(), wait };
                 outcome = self.engine.apply(command).await?;
             }
+
             if outcome == Outcome::Waiting {
                 let is_decided = |table: &LockTable| state(table) != Outcome::Waiting;
                 self.wait_for(AwaitedChange::Grant(claim), is_decided).await?;
@@ -149,6 +152,7 @@ impl LockVoters for LockService {
                 self.authorize(cx, &name)?;
                 outcome = state(&self.engine.state.borrow().table);
             }
+
             let holder = self.engine.state.borrow().table.holder(&name);
             return Ok(match (outcome, holder) {
                 (Outcome::Held(token), _) => ClaimState::Held(token),

@@ -13,11 +13,12 @@ use macula::discard::Discard as _;
 use nebula::Node;
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::disqualification::Disqualification;
 use crate::engine::VoterEngine;
 use crate::journal::writer::JournalWriter;
-use crate::membership::disqualification::{Disqualification, is_expelled_by};
 use crate::membership::older_group::OlderGroup;
 use crate::peers::directory::describe_voters;
+use crate::peers::exchange::format_names;
 use crate::peers::exchange::{SERVICE, VoterInfo};
 
 /// How often to poll the other voters: before bootstrap, and (`WATCH_INTERVAL`) after it.
@@ -46,67 +47,47 @@ pub(crate) async fn bootstrap_and_watch(
     let mut voter_nodes = node.cluster().watch(|cluster| {
         cluster.instances(SERVICE).iter().map(|voter| voter.node).collect::<Vec<_>>()
     });
+
     // Other voters, if any, are unknown until the node has joined.
     timeout(JOIN_TIMEOUT, wait_until_joined(&node))
         .await
         .discard("a bootstrap needs all listed voters, and a second group yields later");
+
     while !engine.stopped.is_cancelled() && engine.failure.get().is_none() {
         let Ok(is_initialized) = engine.raft.is_initialized().await else { return };
         let other_voters = query_other_voters(&node, &among).await;
         let infos = other_voters.values().flatten().flatten();
         let infos = Vec::from_iter(infos.filter(|info| !info.is_duplicate));
-        infos.iter().for_each(|info| engine.adopt_membership(info));
-        let stopped = infos.iter().filter(|info| info.health.has_stopped);
-        let failures = stopped.filter_map(|info| Some((info.id, info.health.problem.clone()?)));
-        engine.peer_failures.send_replace(failures.collect());
+        adopt_reports(&engine, &infos);
+
         let local =
             VoterInfo { among: among.clone(), voters: engine.voters(), ..engine.describe() };
-        if let Some(info) = infos.iter().find(|info| is_expelled_by(&local, info)) {
+        if let Some(info) = infos.iter().find(|info| local.is_expelled_by(info)) {
             return engine.disqualify(Disqualification::Expelled(info.expelled.clone()), &writer);
         }
+        engine.is_spare.store(is_spare(node.name(), &local, &other_voters), Ordering::Release);
+
         // A voter that is being added has a term before it has received the membership.
         if is_initialized && !has_checked_names && !local.voters.is_empty() {
             has_checked_names = true;
-            let names = format_voter_names(&local);
-            if names != among.join(", ") {
-                tracing::warn!(
-                    target: "nebula_voter::first_start",
-                    "the voters are {names}, but `.among(..)` lists {}; use `nebula voters` to \
-                     change the membership",
-                    among.join(", ")
-                );
-            }
+            warn_if_names_differ(&local);
         }
-        let is_spare = is_spare(node.name(), &local, &other_voters);
-        engine.is_spare.store(is_spare, Ordering::Release);
+
         let unavailable_reason = if is_initialized {
             older_group.update(&local, &infos, started_at.elapsed())
         } else {
-            match initial_voters(node.name(), &local, &other_voters) {
-                Ok(voters) => {
-                    if let Err(error) = engine.raft.initialize(voters).await {
-                        tracing::debug!(
-                            target: "nebula_voter::first_start",
-                            %error,
-                            "another voter bootstrapped the Raft log first"
-                        );
-                    }
-                    None
-                }
-                Err(reason) => Some(reason),
-            }
+            initialize(&engine, &local, &other_voters).await.err()
         };
-        if logged_reason != unavailable_reason
-            && (is_initialized || started_at.elapsed() > LOG_DELAY)
-        {
+
+        // At their first start, voters are expected to wait for each other for a while.
+        let may_log = is_initialized || started_at.elapsed() > LOG_DELAY;
+        if may_log && logged_reason != unavailable_reason {
             if let Some(reason) = &unavailable_reason {
-                tracing::warn!(
-                    target: "nebula_voter::first_start",
-                    "voter cannot grant locks: {reason}"
-                );
+                tracing::warn!(target: "nebula_voter::first_start", "voter cannot grant locks: {reason}");
             }
             logged_reason.clone_from(&unavailable_reason);
         }
+
         if engine.failure.get().is_none() {
             let replace = |old: &mut _| {
                 std::mem::replace(old, unavailable_reason.clone()) != unavailable_reason
@@ -114,9 +95,11 @@ pub(crate) async fn bootstrap_and_watch(
             engine.unavailable_reason.send_if_modified(replace);
             engine.was_initialized.store(is_initialized, Ordering::Release);
         }
+
+        let has_foreign_voter = infos.iter().any(|info| info.is_foreign_to(&local));
         let interval = if !is_initialized {
             BOOTSTRAP_POLL_INTERVAL
-        } else if unavailable_reason.is_some() || infos.iter().any(|it| it.is_foreign_to(&local)) {
+        } else if unavailable_reason.is_some() || has_foreign_voter {
             FOREIGN_POLL_INTERVAL
         } else {
             WATCH_INTERVAL
@@ -127,6 +110,44 @@ pub(crate) async fn bootstrap_and_watch(
             Some(_) = voter_nodes.changed(), if is_initialized => {}
         }
     }
+}
+
+/// Learns of later memberships, and of the voters that have stopped.
+fn adopt_reports(engine: &VoterEngine, infos: &[&VoterInfo]) {
+    infos.iter().for_each(|info| engine.adopt_membership(info));
+
+    let stopped = infos.iter().filter(|info| info.health.has_stopped);
+    let failures = stopped.filter_map(|info| Some((info.id, info.health.problem.clone()?)));
+    engine.peer_failures.send_replace(failures.collect());
+}
+
+fn warn_if_names_differ(local: &VoterInfo) {
+    let names = format_names(&local.voters);
+    let listed = local.among.join(", ");
+    if names != listed {
+        tracing::warn!(
+            target: "nebula_voter::first_start",
+            "the voters are {names}, but `.among(..)` lists {listed}; use `nebula voters` to \
+             change the membership"
+        );
+    }
+}
+
+/// Initializes the log if that is this voter's task. Otherwise says what the voter is waiting for.
+async fn initialize(
+    engine: &VoterEngine,
+    local: &VoterInfo,
+    other_voters: &FoundVoters,
+) -> Result<(), String> {
+    let voters = initial_voters(engine.node.name(), local, other_voters)?;
+    if let Err(error) = engine.raft.initialize(voters).await {
+        tracing::debug!(
+            target: "nebula_voter::first_start",
+            %error,
+            "another voter bootstrapped the Raft log first"
+        );
+    }
+    Ok(())
 }
 
 /// Waits until the node has joined its cluster and has a complete membership view.
@@ -159,12 +180,6 @@ fn is_spare(name: &str, local: &VoterInfo, other_voters: &FoundVoters) -> bool {
     voters.peek().is_some() && voters.all(|(id, voter)| *id != local.id && voter != name)
 }
 
-/// Formats the voter names in `info`.
-pub(crate) fn format_voter_names(info: &VoterInfo) -> String {
-    let names: BTreeSet<_> = info.voters.values().map(String::as_str).collect();
-    Vec::from_iter(names).join(", ")
-}
-
 /// Returns the voters by id if this voter must initialize the log. Otherwise, the error says what
 /// this voter is waiting for.
 fn initial_voters(
@@ -181,7 +196,7 @@ fn initial_voters(
             None => format!(
                 "{name} is not a voter yet: its data directory is new and the voters {} \
                  already exist; run `nebula voters {}`, or call `set_voters` on one of them",
-                format_voter_names(info),
+                format_names(&info.voters),
                 if info.voters.values().any(|voter| voter == name) {
                     format!("replace {name} {name}")
                 } else {
@@ -190,6 +205,7 @@ fn initial_voters(
             ),
         });
     }
+
     let missing =
         |other: &&String| *other != name && other_voters.get(*other).is_none_or(Vec::is_empty);
     let missing: Vec<_> = local.among.iter().filter(missing).map(String::as_str).collect();
@@ -207,11 +223,15 @@ fn initial_voters(
             missing.join(", ")
         ));
     }
+
     // An unresponsive voter may have a log, even if it is not listed.
     let is_unresponsive = |found: &[Option<VoterInfo>]| found.iter().any(Option::is_none);
-    if let Some((other, _)) = other_voters.iter().find(|it| it.0 != name && is_unresponsive(it.1)) {
+    if let Some((other, _)) =
+        other_voters.iter().find(|(other, found)| *other != name && is_unresponsive(found))
+    {
         return Err(format!("{other} is not responding to {name}"));
     }
+
     let mut voters = BTreeMap::from([(local.id, name.to_owned())]);
     for other in local.among.iter().filter(|other| *other != name) {
         match other_voters.get(other).map_or(&[][..], |found| found) {
@@ -234,6 +254,7 @@ fn initial_voters(
             _ => return Err(format!("several nodes are named {other}; give each a unique name")),
         }
     }
+
     match local.among.first() {
         Some(first) if first != name => {
             Err(format!("{name} is waiting for {first} to bootstrap the Raft log"))

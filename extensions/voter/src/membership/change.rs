@@ -19,8 +19,9 @@ use openraft::{ChangeMembers, RaftMetrics};
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use crate::engine::VoterEngine;
-use crate::engine::pre_vote::is_majority;
 use crate::peers::directory::{announced_id, describe_voters, discovered_voters, voter_id_on_node};
+use crate::peers::exchange::format_names;
+use crate::peers::exchange::is_majority;
 use crate::peers::exchange::{ChangeRefused, EARLY_REJECTION_WINDOW, VoterChange};
 use crate::raft::types::{Batch, VoterTypes};
 
@@ -50,6 +51,7 @@ pub(crate) async fn change_voters(
     let started_at = Instant::now();
     let runtime = engine.node.runtime();
     let engine = Arc::clone(engine);
+
     // Spawned because the change has several steps, and the caller may be cancelled between them.
     let change = runtime.spawn(async move {
         tokio::select! {
@@ -58,6 +60,7 @@ pub(crate) async fn change_voters(
             () = engine.lost_leadership(leader) => Err(ChangeRefused::NotLeading),
         }
     });
+
     let changed = change.await.unwrap_or(Err(ChangeRefused::NotLeading));
     if changed == Err(ChangeRefused::NotLeading) {
         // Delay the rejection, so that the caller treats the outcome as unknown: the change may
@@ -73,17 +76,20 @@ impl VoterEngine {
         let Ok(_membership_guard) = timeout_at(deadline, self.membership_lock.lock()).await else {
             return Err(failed(IN_PROGRESS));
         };
+
         self.reconcile_membership().await?;
         let current = self.voters();
         if !current.contains_key(&self.id) {
             // This voter led the change that removed it, and briefly remains leader.
             return Err(ChangeRefused::NotLeading);
         }
+
         let running_voter_id = |name: &str| voter_id_on_node(&self.node, name);
         let new = new_voters(&current, change, running_voter_id).map_err(ChangeRefused::Failed)?;
         if new.keys().eq(current.keys()) {
             return Ok(());
         }
+
         let added: VoterNames =
             new.clone().into_iter().filter(|(id, _)| !current.contains_key(id)).collect();
         // Checked before the transfer too, so that a rejected change disturbs no leader.
@@ -92,12 +98,14 @@ impl VoterEngine {
         if is_leaving && self.transfer_leadership(|id| new.contains_key(&id)).await {
             return Err(ChangeRefused::NotLeading);
         }
+
         let expelled = self.state.borrow().table.expelled().to_vec();
         if let Some((_, name)) = added.iter().find(|(id, _)| expelled.contains(id)) {
             return Err(failed(format!(
                 "{name} was expelled in a recovery; start it with an empty data directory"
             )));
         }
+
         let caught_up =
             timeout_at(deadline, self.catch_up_learners(&added)).await.unwrap_or_else(|_| {
                 let names = Vec::from_iter(added.values().map(String::as_str)).join(", ");
@@ -113,6 +121,7 @@ impl VoterEngine {
             self.reconcile_membership().await.discard("the leader removes the learners later");
             return Err(rejection);
         }
+
         let changed = self.raft.change_membership(new.into_keys().collect::<BTreeSet<_>>(), false);
         changed.await.map_err(to_rejection)?;
         Ok(())
@@ -134,6 +143,7 @@ impl VoterEngine {
                 return Ok(());
             }
         }
+
         let absent = new.iter().filter(|(id, _)| !live.contains(id) && !assumed.contains(id));
         Err(failed(format!(
             "the new voters would have no majority without {}; start or remove those first",
@@ -176,8 +186,9 @@ impl VoterEngine {
     /// Fails if the voter belongs to another group, because Raft would mix the two histories.
     async fn reject_foreign_log(&self, id: u64, name: &str) -> Result<(), ChangeRefused> {
         loop {
-            let found =
-                describe_voters(&self.node, RECONCILE_TIMEOUT, |it| announced_id(it) == Some(id));
+            let found = describe_voters(&self.node, RECONCILE_TIMEOUT, |voter| {
+                announced_id(voter) == Some(id)
+            });
             match found.await.into_iter().find_map(|(_, info)| info) {
                 Some(info) if info.is_foreign_to(&self.describe()) => {
                     return Err(failed(format!(
@@ -225,6 +236,7 @@ impl VoterEngine {
                 Ok(())
             };
         }
+
         let mut corrections = Vec::new();
         if is_changing {
             corrections.push(ChangeMembers::ReplaceAllVoters(voters.clone()));
@@ -233,6 +245,7 @@ impl VoterEngine {
         if !learners.is_empty() {
             corrections.push(ChangeMembers::RemoveNodes(learners));
         }
+
         let discovered = discovered_voters(&self.node);
         let new_name = |id: &u64| {
             let name = &*discovered.get(id)?.node_name;
@@ -242,6 +255,7 @@ impl VoterEngine {
         if !renamed.is_empty() {
             corrections.push(ChangeMembers::SetNodes(renamed));
         }
+
         for correction in corrections {
             match timeout(RECONCILE_TIMEOUT, self.raft.change_membership(correction, false)).await {
                 Ok(corrected) => drop(corrected.map_err(to_rejection)?),
@@ -284,16 +298,13 @@ fn new_voters(
         VoterChange::Replace { old, new } => {
             let new_id = running_voter_id(new).ok_or_else(|| not_running(new))?;
             let is_replaced = |id: u64, name: &str| name == old && id != new_id;
-            let names = BTreeSet::from_iter(current.values().map(String::as_str));
             // An earlier attempt may have succeeded.
             if !current.iter().any(|(id, name)| is_replaced(*id, name))
                 && !current.contains_key(&new_id)
             {
-                return Err(format!(
-                    "{old} is not among the voters {}",
-                    Vec::from_iter(names).join(", ")
-                ));
+                return Err(format!("{old} is not among the voters {}", format_names(current)));
             }
+
             let remaining = current.iter().filter(|(id, name)| !is_replaced(**id, name));
             let remaining = remaining.map(|(id, name)| (*id, name.clone()));
             Ok(remaining.chain([(new_id, new.clone())]).collect())

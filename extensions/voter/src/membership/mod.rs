@@ -3,6 +3,6 @@
 
 pub(crate) mod bootstrap;
 pub(crate) mod change;
-pub(crate) mod disqualification;
+pub(crate) mod duplicates;
 mod older_group;
 pub(crate) mod recovery;

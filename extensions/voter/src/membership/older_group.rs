@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use nebula::extend::locks::EXPIRES_AFTER;
 
-use crate::membership::bootstrap::format_voter_names;
 use crate::peers::exchange::VoterInfo;
+use crate::peers::exchange::format_names;
 
 /// How long a voter that resumes from a stall may report a leader that it has lost.
 const STALE_ROLE_WINDOW: Duration = Duration::from_millis(1500);
@@ -42,8 +42,10 @@ impl OlderGroup {
         let is_older = |info: &VoterInfo| {
             local.began > info.began && info.began > 0 && !info.voters.contains_key(&local.id)
         };
-        let older = others.iter().filter(|it| is_older(it) && has_leader(it));
+
+        let older = others.iter().filter(|info| is_older(info) && has_leader(info));
         let older = older.min_by_key(|info| info.began);
+
         self.led_since = older.map(|_| self.led_since.unwrap_or(now));
         let is_lasting = self.led_since.is_some_and(|since| now >= since + STALE_ROLE_WINDOW);
         if let Some(older) = older.filter(|older| is_lasting || has_majority(older)) {
@@ -51,10 +53,11 @@ impl OlderGroup {
                 "the cluster has an older Raft group with the voters {}, which has a leader; stop \
                  the voters of the group that is obsolete. To join the other group, a voter needs \
                  an empty data directory and `nebula voters add`",
-                format_voter_names(older)
+                format_names(&older.voters)
             );
             self.confirmed = Some((now, reason));
         }
+
         // The older group's holders keep their locks during an election.
         self.confirmed.take_if(|(at, _)| now >= *at + EXPIRES_AFTER);
         self.confirmed.as_ref().map(|(_, reason)| reason.clone())

@@ -3,16 +3,17 @@
 //! One survivor installs a snapshot that lists only the survivors as voters, with a later term and
 //! an index far ahead of all logs. The survivors elect that voter, which sends them the snapshot.
 //! The snapshot's lock table marks the other voters as expelled: their messages are rejected, and
-//! they [stop permanently](crate::membership::disqualification) when they learn of the expulsion.
+//! they [stop permanently](crate::disqualification) when they learn of the expulsion.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use nebula::extend::locks::EXPIRES_AFTER;
+use nebula::extend::locks::time_of_day;
 use openraft::async_runtime::WatchReceiver as _;
 use tokio::time::{Instant, sleep};
 
-use crate::engine::{VoterEngine, time_of_day};
+use crate::engine::VoterEngine;
 use crate::membership::change::IN_PROGRESS;
 use crate::peers::exchange::ChangeRefused;
 use crate::raft::types::{
@@ -33,6 +34,7 @@ impl VoterEngine {
         let Ok(_membership_guard) = self.membership_lock.try_lock() else {
             return reject(IN_PROGRESS);
         };
+
         // By this deadline, the leases of all locks that these voters know of have expired.
         let deadline = Instant::now() + EXPIRES_AFTER;
         while Instant::now() < deadline {
@@ -41,6 +43,7 @@ impl VoterEngine {
             }
             sleep(LEADER_CHECK_INTERVAL).await;
         }
+
         if self.is_quorum(survivors) {
             return reject("a majority of the voters is available; check that they are connected");
         }
@@ -49,14 +52,17 @@ impl VoterEngine {
         if !survivors.contains_key(&self.id) || lost.is_empty() {
             return reject("the membership has just changed, or no voter is lost");
         }
+
         let (term, last_index) = {
             let metrics = self.raft.metrics();
             let metrics = metrics.borrow_watched();
             (metrics.current_term + 1, metrics.last_log_index.unwrap_or_default())
         };
+
         let mut table = self.log.table_with_uncommitted(&self.state.borrow());
         let now = u64::try_from(time_of_day().as_micros()).unwrap_or(u64::MAX / 2);
         table.expel(lost.keys().copied(), now);
+
         let last_log_id = Some(LogId::new(
             RaftLeaderId { term, node_id: PLACEHOLDER_LEADER_ID },
             last_index + LOG_INDEX_GAP,
@@ -67,12 +73,14 @@ impl VoterEngine {
             last_membership: LoggedMembership::new(last_log_id, membership),
         };
         let snapshot = Snapshot { meta, snapshot: table };
+
         let installed = self
             .raft
             .install_full_snapshot(Vote::new_committed(term, PLACEHOLDER_LEADER_ID), snapshot);
         if installed.await.is_err() || self.state.borrow().applied < last_log_id {
             return reject("the voter has stopped, or has just learned of an election");
         }
+
         let lost = Vec::from_iter(lost.into_values()).join(", ");
         tracing::warn!(
             target: "nebula_voter::change",

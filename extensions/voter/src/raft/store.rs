@@ -21,11 +21,11 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use self::format::{StoredEntry, StoredLogId, StoredSnapshot, StoredVote};
+use crate::disqualification;
+use crate::disqualification::Disqualification;
 use crate::journal::disk::JournalDisk;
 use crate::journal::writer::{JournalWriter, WriteBacklog};
 use crate::journal::{Change, Journal};
-use crate::membership::disqualification;
-use crate::membership::disqualification::Disqualification;
 use crate::raft::types::{
     Entry, LogId, LoggedMembership, Snapshot, SnapshotMeta, Vote, VoterTypes, commands,
 };
@@ -180,10 +180,6 @@ pub(crate) struct LogView(Arc<Mutex<InMemoryLog>>);
 impl VoterLogStore {
     pub(crate) fn view(&self) -> LogView {
         LogView(Arc::clone(&self.memory))
-    }
-
-    pub(crate) fn backlog(&self) -> WriteBacklog {
-        self.writer.backlog()
     }
 }
 

@@ -154,7 +154,7 @@ pub(crate) struct LockTable {
     /// The last runs of periodic jobs.
     #[serde(deserialize_with = "default_if_missing")]
     runs: BTreeMap<String, KeptRun>,
-    /// The ids of the voters expelled in a [recovery](crate::membership::recovery).
+    /// The ids of the voters expelled in a recovery.
     #[serde(deserialize_with = "default_if_missing")]
     expelled: Vec<u64>,
 }
@@ -319,6 +319,7 @@ impl LockTable {
         } else {
             0
         };
+
         if let Some(lock) = self.locks.get_mut(name) {
             if lock.holder == claim {
                 return Outcome::Held(lock.token);
@@ -336,10 +337,12 @@ impl LockTable {
             session.claims.insert((name.to_owned(), claim.ticket));
             return Outcome::Waiting;
         }
+
         if self.locks.len() >= MAX_COUNT || name.len() > MAX_NAME_BYTES {
             return Outcome::Full;
         }
         session.claims.insert((name.to_owned(), claim.ticket));
+
         self.token += 1;
         let lock = HeldLock { holder: claim, token: self.token, waiting: VecDeque::new() };
         self.locks.insert(name.to_owned(), lock);
@@ -357,6 +360,7 @@ impl LockTable {
         if lock.holder != claim {
             return lock.waiting.retain(|waiting| *waiting != claim);
         }
+
         let next = lock.waiting.pop_front();
         changed.push(ChangedLock { name: name.to_owned(), holder: next });
         match next {
