@@ -1,5 +1,8 @@
 //! The gateway builder: [`Gateway`].
 
+mod router;
+mod tools;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::future::Future;
@@ -12,7 +15,7 @@ use axum::routing::{get, post};
 use nebula::{Headers, Node, Status};
 
 use crate::access::AccessControl;
-use crate::call::{self, ExposedMethod, RequestReader};
+use crate::call;
 use crate::cors::{cors, normalize_origin};
 use crate::descriptions::DescriptionCache;
 use crate::events::multiplex::{self, MultiplexedEvents};
@@ -20,26 +23,13 @@ use crate::events::{self, ExposedEvents};
 use crate::gzip;
 use crate::login::{self, Login};
 use crate::mcp::{self, McpServer, Tool};
-use crate::openapi::{self, OpenApiDocument, path};
 use crate::recording::recorded;
 use crate::redaction::Redactor;
 use crate::scope::Scope;
+use crate::settings::ApiSettings;
 
 /// Default limit for a request body: 1 MiB.
 const DEFAULT_MAX_BODY: usize = 1 << 20;
-
-/// The settings that the OpenAPI document and the MCP server share.
-#[derive(Clone)]
-pub(crate) struct ApiSettings {
-    pub(crate) title: String,
-    pub(crate) version: String,
-    /// Whether schemas are converted to the [dialect](crate::dialect) of their consumer.
-    pub(crate) adapts_schemas: bool,
-    /// Whether the arguments of a tool are checked against their schema.
-    pub(crate) checks_arguments: bool,
-    /// Whether `initialize` returns a session id.
-    pub(crate) has_mcp_sessions: bool,
-}
 
 /// Exposes selected services and events of a cluster over HTTP.
 ///
@@ -165,93 +155,6 @@ impl Gateway {
     /// ```
     pub fn multiplex_events(mut self, enabled: bool) -> Self {
         self.multiplexes_events = enabled;
-        self
-    }
-
-    /// Exposes methods of a service to AI agents, as Model Context Protocol (MCP) tools at
-    /// `POST /mcp`.
-    ///
-    /// The tool for `Users.find` is named `Users_find`, and carries the doc comment and the schemas
-    /// of the method.
-    ///
-    /// This list is independent of [`expose`](Self::expose): a method can be in either list or in
-    /// both. The `/mcp` route exists only if there is a tool. [`caller`](Self::caller) and
-    /// [`max_body`](Self::max_body) apply to every request, including requests to list the tools.
-    /// Browser requests are rejected unless they come from one of the [`origins`](Self::origins).
-    ///
-    /// A returned stream is collected into a list, and must finish within the method's timeout and
-    /// within `max_body` bytes. Methods that take a stream cannot be tools.
-    ///
-    /// A tool is listed without types until the gateway has fetched its schema, and clients are not
-    /// notified when the list changes. A disconnect cancels a call, as does a
-    /// `notifications/cancelled` that reaches the same gateway. `traceparent` is read from the
-    /// headers or from `_meta`. An integer is accepted as the argument `nebula-key`.
-    ///
-    /// ```
-    /// # fn example(node: &nebula::Node) {
-    /// let app = nebula_gateway::Gateway::new(node).expose_tools("Users", ["find"]).router();
-    /// # }
-    /// ```
-    pub fn expose_tools(
-        mut self,
-        service: impl Into<String>,
-        methods: impl IntoIterator<Item = impl Into<String>>,
-    ) -> Self {
-        let service = service.into();
-        for method in methods {
-            let tool = Tool::new(&*service, method);
-            self.tools.entry(tool.key()).or_insert(tool);
-        }
-        self
-    }
-
-    /// Exposes one method like [`expose_tools`](Self::expose_tools), with the name and the hints of
-    /// `tool`. They replace those of an earlier tool for the same method.
-    ///
-    /// ```
-    /// use nebula_gateway::{Gateway, Tool};
-    ///
-    /// # fn example(node: &nebula::Node) {
-    /// let app = Gateway::new(node).tool(Tool::new("Users", "find").read_only()).router();
-    /// # }
-    /// ```
-    pub fn tool(mut self, tool: Tool) -> Self {
-        self.tools.insert(tool.key(), tool);
-        self
-    }
-
-    /// Sets whether the arguments of a tool are compared with their schema. Enabled by default.
-    ///
-    /// The gateway then parses JSON that a host has sent as a string, rejects a call with a
-    /// misspelled field, and tells the model about other unknown fields. When disabled, the service
-    /// receives the arguments verbatim.
-    ///
-    /// A string such as `"5"` is parsed only where the schema accepts no such string, so an id
-    /// above 2⁵³ can keep its digits. A field is misspelled if it is unknown and resembles an
-    /// absent one, such as `due_on` for `dueOn`. An `alias` counts as known, unless its struct
-    /// derives `JsonSchema`, or is inside `flatten`, `tag` or `untagged`. An unknown argument
-    /// always fails the call.
-    ///
-    /// `nebula gateway` has `--no-check-tool-arguments`.
-    pub fn check_tool_arguments(mut self, enabled: bool) -> Self {
-        self.settings.checks_arguments = enabled;
-        self
-    }
-
-    /// Sets whether MCP's `initialize` returns an `mcp-session-id`. Disabled by default.
-    ///
-    /// In the protocol versions of 2025, `notifications/cancelled` stops a tool only with that id,
-    /// and only on the gateway that has the request. Clients send the header with each request, so
-    /// a CORS policy in front of the gateway must allow it. `nebula gateway` has `--mcp-sessions`.
-    ///
-    /// ```
-    /// # fn example(node: &nebula::Node) {
-    /// let gateway = nebula_gateway::Gateway::new(node).expose_tools("Oven", ["bake"]);
-    /// let router = gateway.mcp_sessions(true).router();
-    /// # }
-    /// ```
-    pub fn mcp_sessions(mut self, enabled: bool) -> Self {
-        self.settings.has_mcp_sessions = enabled;
         self
     }
 
@@ -453,106 +356,6 @@ impl Gateway {
         self.settings.version = version.into();
         self
     }
-
-    /// Builds the router, which can be served directly, nested in another router, or wrapped in
-    /// layers.
-    pub fn router(self) -> Router {
-        let Self {
-            node,
-            settings,
-            methods,
-            events,
-            multiplexes_events,
-            tools,
-            login,
-            access,
-            max_body,
-            origins,
-            compression,
-            trace_ids,
-            redacts_errors,
-        } = self;
-
-        let access = Arc::new(access);
-        access.report_unscoped(&node, &events);
-        let descriptions = Arc::new(DescriptionCache::new(node.clone()));
-        let reader = RequestReader { access: Arc::clone(&access), max_body };
-
-        let exposed = |service: &str, method: &str| ExposedMethod {
-            node: node.clone(),
-            service: service.to_owned(),
-            method: method.to_owned(),
-            descriptions: Arc::clone(&descriptions),
-            redactor: Arc::new(Redactor::new(service, method, redacts_errors)),
-        };
-        // Adds a route whose requests are recorded for metrics and traces.
-        let add = |router: Router, verb: &str, path: &str, route| {
-            router.route(path, recorded(route, &node, &format!("{verb} {path}"), trace_ids))
-        };
-
-        let mut router = Router::new();
-        for (service, methods) in &methods {
-            for method in methods {
-                let route = (reader.clone(), exposed(service, method));
-                let handler = post(call::handle).with_state(Arc::new(route));
-                router = add(router, "POST", &path(service, method), handler);
-            }
-        }
-
-        let mut feeds = BTreeMap::new();
-        for name in &events {
-            let feed =
-                Arc::new(ExposedEvents::new(node.clone(), name.clone(), Arc::clone(&access)));
-            feeds.insert(name.clone(), Arc::clone(&feed));
-            let handler = get(events::handle).with_state(feed);
-            router = add(router, "GET", &path("events", name), handler);
-        }
-        if multiplexes_events {
-            let route = Arc::new(MultiplexedEvents { access: Arc::clone(&access), feeds });
-            router = add(router, "GET", "/events", get(multiplex::handle).with_state(route));
-        }
-
-        let has_tools = !tools.is_empty();
-        if has_tools {
-            let tools = tools
-                .into_iter()
-                .map(|((service, method), tool)| (tool, exposed(&service, &method)));
-            let server = McpServer::new(&settings, tools.collect(), reader, origins.clone());
-            router = add(router, "POST", "/mcp", post(mcp::handle).with_state(Arc::new(server)));
-        }
-
-        let document = Arc::new(OpenApiDocument::new(
-            &node,
-            settings,
-            methods,
-            events,
-            descriptions,
-            access,
-            login.clone(),
-        ));
-        let login = login.unwrap_or_else(Login::bearer);
-        router = router
-            .route("/openapi.json", get(openapi::handle).with_state(document))
-            .merge(login.metadata_routes(has_tools))
-            .route_layer(from_fn_with_state(Arc::new(login), login::challenge))
-            .method_not_allowed_fallback(method_not_allowed);
-
-        if compression {
-            router = router.route_layer(from_fn(gzip::compress));
-        }
-
-        // CORS is the outermost layer, so that it answers preflights and also covers errors.
-        if origins.is_empty() {
-            router
-        } else {
-            router.layer(from_fn_with_state(Arc::new(origins), cors))
-        }
-    }
-}
-
-async fn method_not_allowed() -> Status {
-    let message = "method not allowed; use POST to call a method, and GET to subscribe to events";
-    Status::new("method_not_allowed", 405, message)
 }
 
 impl fmt::Debug for Gateway {

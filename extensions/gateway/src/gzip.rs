@@ -30,10 +30,12 @@ pub(crate) async fn compress(request: Request, next: Next) -> Response {
     if response.body().size_hint().exact().is_none_or(|length| length < MIN_COMPRESS_BYTES) {
         return response;
     }
+
     response.headers_mut().append(VARY, HeaderValue::from_static("accept-encoding"));
     if !is_accepted {
         return response;
     }
+
     let (mut parts, body) = response.into_parts();
     // The body is in memory, so this fails only when the runtime shuts down.
     let Ok(compressed) = compress_body(body).await else {
@@ -71,14 +73,20 @@ fn is_gzip(name: &str) -> bool {
     name.eq_ignore_ascii_case("gzip") || name.eq_ignore_ascii_case("x-gzip")
 }
 
-/// Whether a request body is gzip-encoded. Other encodings are rejected.
-pub(crate) fn is_gzip_encoded(headers: &HeaderMap) -> Result<bool, Status> {
+#[derive(Clone, Copy, Eq, PartialEq)]
+pub(crate) enum Encoding {
+    Identity,
+    Gzip,
+}
+
+/// The encoding of a request body. Other encodings are rejected.
+pub(crate) fn body_encoding(headers: &HeaderMap) -> Result<Encoding, Status> {
     let names = headers.get_all(CONTENT_ENCODING).iter();
     let names = names.map(|name| name.to_str().unwrap_or_default());
     let mut names = names.filter(|name| !name.eq_ignore_ascii_case("identity"));
     match (names.next(), names.next()) {
-        (None, _) => Ok(false),
-        (Some(name), None) if is_gzip(name) => Ok(true),
+        (None, _) => Ok(Encoding::Identity),
+        (Some(name), None) if is_gzip(name) => Ok(Encoding::Gzip),
         _ => {
             let message =
                 "unsupported content encoding; use `content-encoding: gzip` or no encoding";

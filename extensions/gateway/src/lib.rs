@@ -50,9 +50,11 @@ mod openapi;
 mod probes;
 mod recording;
 mod redaction;
+mod request;
 mod response;
 mod scope;
 mod server;
+mod settings;
 mod wire_keys;
 
 pub use gateway::Gateway;

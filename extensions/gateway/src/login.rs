@@ -47,6 +47,13 @@ enum Scheme {
     },
 }
 
+/// Why a request got 401.
+#[derive(Eq, PartialEq)]
+enum Credentials {
+    Missing,
+    Rejected,
+}
+
 impl Login {
     /// A token in the header `authorization: Bearer …`, which clients get by other means.
     pub fn bearer() -> Self {
@@ -139,21 +146,20 @@ impl Login {
         })
     }
 
-    /// The value of `www-authenticate`.
-    fn challenge(&self, is_mcp: bool, has_token: bool) -> String {
+    /// The value of `www-authenticate`, for the protected resource at `path`.
+    fn challenge(&self, path: &str, credentials: Credentials) -> String {
         match &self.0 {
             Scheme::Bearer => r#"Bearer realm="api""#.to_owned(),
             Scheme::Basic => r#"Basic realm="api", charset="UTF-8""#.to_owned(),
             // No scheme is registered for these, but RFC 9110 requires a challenge.
             Scheme::ApiKey { .. } => r#"ApiKey realm="api""#.to_owned(),
             Scheme::OAuth { public_url, scopes, .. } => {
-                let path = if is_mcp { "/mcp" } else { "" };
                 let mut text =
                     format!(r#"Bearer resource_metadata="{public_url}{METADATA_PATH}{path}""#);
                 if !scopes.is_empty() {
                     text += &format!(r#", scope="{}""#, scopes.join(" "));
                 }
-                if has_token {
+                if credentials == Credentials::Rejected {
                     text += r#", error="invalid_token""#;
                 }
                 text
@@ -170,7 +176,7 @@ fn is_quotable(word: &str) -> bool {
 fn check_url(label: &str, url: &str) -> nebula::Result<()> {
     let is_absolute = |uri: Uri| {
         matches!(uri.scheme_str(), Some("http" | "https"))
-            && uri.host().is_some_and(|it| !it.is_empty())
+            && uri.host().is_some_and(|host| !host.is_empty())
     };
     if is_quotable(url) && !url.contains(['?', '#']) && url.parse().is_ok_and(is_absolute) {
         return Ok(());
@@ -186,11 +192,13 @@ pub(crate) async fn challenge(
     request: Request,
     next: Next,
 ) -> Response {
-    let is_mcp = request.uri().path() == "/mcp";
+    let path = if request.uri().path() == "/mcp" { "/mcp" } else { "" };
     let has_token = request.headers().contains_key(AUTHORIZATION);
+    let credentials = if has_token { Credentials::Rejected } else { Credentials::Missing };
+
     let mut response = next.run(request).await;
     if response.status() == StatusCode::UNAUTHORIZED
-        && let Ok(challenge) = HeaderValue::try_from(login.challenge(is_mcp, has_token))
+        && let Ok(challenge) = HeaderValue::try_from(login.challenge(path, credentials))
     {
         response.headers_mut().insert(WWW_AUTHENTICATE, challenge);
     }

@@ -36,19 +36,17 @@ pub(crate) struct RequestTrace {
 #[derive(Clone)]
 pub(crate) struct ApplicationError(pub(crate) Box<str>);
 
-/// Records the requests of a route under `name`. `starts_traces` is `Gateway::trace_ids`.
-pub(crate) fn recorded(
-    route: MethodRouter,
-    node: &Node,
-    name: &str,
-    starts_traces: bool,
-) -> MethodRouter {
-    let state = (meter(node, WorkKind::Http, name), starts_traces);
-    route.route_layer(from_fn_with_state(state, record))
+/// What the middleware of one route needs.
+#[derive(Clone)]
+pub(crate) struct Recorder {
+    pub(crate) meter: Arc<WorkMeter>,
+    /// See `Gateway::trace_ids`.
+    pub(crate) starts_traces: bool,
 }
 
-async fn record(
-    State((meter, starts_traces)): State<(Arc<WorkMeter>, bool)>,
+/// Middleware that records the requests of a route.
+pub(crate) async fn record(
+    State(Recorder { meter, starts_traces }): State<Recorder>,
     mut request: Request,
     next: Next,
 ) -> Response {

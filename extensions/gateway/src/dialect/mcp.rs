@@ -53,6 +53,7 @@ fn adapt_common(keywords: &mut Keywords) {
         }
         keyword => ![ALIASES_KEYWORD, ALWAYS_SERIALIZED_KEYWORD].contains(&keyword),
     });
+
     let is_unknown = |format: &Value| !FORMATS.iter().any(|known| format == known);
     if keywords.get("format").is_some_and(is_unknown)
         && let Some(Value::String(format)) = keywords.remove("format")
@@ -67,6 +68,7 @@ fn adapt_input(keywords: &mut Keywords) {
     if let Some(Value::Object(fields)) = keywords.get_mut("properties") {
         fields.retain(|_, field| field.get("readOnly") != Some(&Value::Bool(true)));
     }
+
     // Some hosts drop `format` before the model sees the schema.
     let example = match keywords.get("format").and_then(Value::as_str) {
         Some("date") => Some("2020-01-31"),
@@ -76,6 +78,7 @@ fn adapt_input(keywords: &mut Keywords) {
     if let Some(example) = example {
         keywords.entry("examples").or_insert_with(|| json!([example]));
     }
+
     // Some hosts send an argument without a `type` as a string.
     let variants = keywords.get("oneOf").or(keywords.get("anyOf")).and_then(Value::as_array);
     let mut json_types = variants.into_iter().flatten().map(|variant| variant.get("type"));
@@ -98,6 +101,7 @@ fn adapt_output(keywords: &mut Keywords) {
     if keywords.contains_key("anyOf") {
         return;
     }
+
     let mut variants = match keywords.remove("oneOf") {
         Some(Value::Array(alternatives)) => alternatives,
         _ if has_type(keywords, "string") && keywords.contains_key("enum") => {
@@ -105,6 +109,7 @@ fn adapt_output(keywords: &mut Keywords) {
         }
         _ => return,
     };
+
     let other = json!({ "type": ["string", "object"], "description": "Another variant" });
     // The unit variants of a union have been opened already.
     for variant in &mut variants {
@@ -121,10 +126,12 @@ fn adapt_output(keywords: &mut Keywords) {
 
 /// Replaces references by their definitions. Only recursive definitions remain in `$defs`.
 fn inline(mut schema: Value) -> Value {
-    let Some(Value::Object(definitions)) = schema.as_object_mut().and_then(|it| it.remove("$defs"))
+    let Some(Value::Object(definitions)) =
+        schema.as_object_mut().and_then(|root| root.remove("$defs"))
     else {
         return schema;
     };
+
     let mut inliner = Inliner {
         definitions: &definitions,
         stack: Vec::new(),
@@ -133,6 +140,7 @@ fn inline(mut schema: Value) -> Value {
         budget: MAX_INLINED_BYTES,
     };
     inliner.expand(&mut schema, 0);
+
     let mut remaining_definitions = Keywords::new();
     while let Some((name, definition)) = inliner.pending.pop() {
         let mut definition = definition.clone();
@@ -162,12 +170,13 @@ impl Inliner<'_> {
         let definitions = self.definitions;
         let found = ref_name(schema).and_then(|name| definitions.get_key_value(name));
         let (Some((name, definition)), Value::Object(keywords)) = (found, schema) else { return };
+
         if self.budget > 0
             && depth < MAX_INLINED_DEPTH
             && !self.not_inlined.contains(name)
             && !self.stack.contains(&name)
             // Both would have `properties` or a union, which cannot be merged.
-            && !["properties", "oneOf", "anyOf"].iter().any(|it| keywords.contains_key(*it))
+            && !["properties", "oneOf", "anyOf"].iter().any(|keyword| keywords.contains_key(*keyword))
         {
             self.budget = self.budget.saturating_sub(definition.to_string().len());
             let mut inlined = definition.clone();
@@ -178,6 +187,7 @@ impl Inliner<'_> {
                 return merge(keywords, inlined);
             }
         }
+
         if self.not_inlined.insert(name) {
             self.pending.push((name, definition));
         }

@@ -12,8 +12,9 @@ pub(crate) mod openapi;
 
 use serde_json::{Map, Value, json};
 
-use crate::openapi::DEFS_PREFIX;
-
+/// `$ref` prefixes: in service descriptions, and in the OpenAPI document.
+pub(crate) const DEFS_PREFIX: &str = "#/$defs/";
+pub(crate) const COMPONENTS_PREFIX: &str = "#/components/schemas/";
 /// The keyword that lists the other names under which a struct accepts its fields.
 pub(crate) const ALIASES_KEYWORD: &str = "x-aliases";
 /// The keyword that lists the optional fields that a struct always serializes.
@@ -71,6 +72,7 @@ fn add_items(keywords: &mut Keywords) {
     if !has_type(keywords, "array") || keywords.contains_key("items") {
         return;
     }
+
     let elements = keywords.get("prefixItems").and_then(Value::as_array);
     let is_fixed_length =
         |children: &&Vec<Value>| keywords.get("maxItems") == Some(&children.len().into());
@@ -83,6 +85,7 @@ fn add_items(keywords: &mut Keywords) {
             distinct.push(element);
         }
     }
+
     let items = match distinct.as_slice() {
         [] => json!({}),
         [only] => (*only).clone(),

@@ -3,10 +3,9 @@
 use serde_json::{Map, Value, json};
 
 use super::{
-    ALIASES_KEYWORD, ALWAYS_SERIALIZED_KEYWORD, Keywords, add_items, append_description,
-    for_each_subschema, has_type, ref_name,
+    ALIASES_KEYWORD, ALWAYS_SERIALIZED_KEYWORD, COMPONENTS_PREFIX, Keywords, add_items,
+    append_description, for_each_subschema, has_type, ref_name,
 };
-use crate::openapi::COMPONENTS_PREFIX;
 
 /// The number of constant fields that are tried as the tag of an enum.
 const MAX_DISCRIMINATOR_CANDIDATES: usize = 4;
@@ -22,18 +21,20 @@ pub(crate) fn adapt(paths: &mut Map<String, Value>, schemas: &mut Map<String, Va
                 _ => continue,
             };
             let contents = bodies.into_iter().filter_map(|body| body.get_mut("content"));
-            let schemas = contents.flat_map(values_of).filter_map(|it| it.get_mut("schema"));
-            schemas.for_each(|schema| convert(schema, false));
+            let schemas = contents.flat_map(values_of).filter_map(|media| media.get_mut("schema"));
+            schemas.for_each(|schema| convert(schema, "schema"));
         }
     }
-    let unions =
-        schemas.iter().filter_map(|(name, it)| Some((name.clone(), discriminator(it, schemas)?)));
+
+    let unions = schemas
+        .iter()
+        .filter_map(|(name, union)| Some((name.clone(), discriminator(union, schemas)?)));
     for (name, discriminator) in Vec::from_iter(unions) {
         if let Some(Value::Object(union)) = schemas.get_mut(&name) {
             union.insert("discriminator".to_owned(), discriminator);
         }
     }
-    schemas.values_mut().for_each(|schema| convert(schema, false));
+    schemas.values_mut().for_each(|schema| convert(schema, "schema"));
 }
 
 /// Names the tag of a tagged enum. Some generators ignore `const`, and could not tell two variants
@@ -57,16 +58,16 @@ fn values_of(object: &mut Value) -> impl Iterator<Item = &mut Value> {
     object.as_object_mut().into_iter().flat_map(Map::values_mut)
 }
 
-fn convert(schema: &mut Value, is_variant: bool) {
-    for_each_subschema(schema, &mut |keyword, subschema| {
-        convert(subschema, ["anyOf", "oneOf"].contains(&keyword))
-    });
+/// `parent` is the keyword that holds the schema.
+fn convert(schema: &mut Value, parent: &str) {
+    for_each_subschema(schema, &mut |keyword, subschema| convert(subschema, keyword));
     let Value::Object(keywords) = schema else { return };
+
     keywords.remove(ALIASES_KEYWORD);
     require_serialized(keywords);
     if has_type(keywords, "integer") {
         set_integer_format(keywords);
-    } else if has_type(keywords, "null") && !is_variant {
+    } else if has_type(keywords, "null") && !matches!(parent, "anyOf" | "oneOf") {
         // Generators know `null` only as an alternative to another type.
         keywords.insert("type".to_owned(), json!(["string", "null"]));
         keywords.insert("enum".to_owned(), json!([null]));

@@ -98,8 +98,10 @@ impl Fanout {
         self.recent.push(&entry);
         self.bytes += entry.bytes() + ENTRY_REF_BYTES;
         self.bytes -= self.recent.trim(MAX_RECENT_ENTRIES, MAX_BYTES);
+
         for id in self.candidates(entry.key.as_ref()) {
-            let channel = self.channels.get_mut(&id).filter(|it| matches(&it.filter, &entry));
+            let channel =
+                self.channels.get_mut(&id).filter(|channel| matches(&channel.filter, &entry));
             let Some(channel) = channel else { continue };
             channel.log.push(&entry);
             self.bytes += ENTRY_REF_BYTES;
@@ -134,7 +136,10 @@ impl Fanout {
     }
 
     pub(super) fn retained(&self, filter: &Filter) -> impl Iterator<Item = Message> {
-        self.retained.iter().filter(|it| matches(filter, it)).map(|entry| entry.message.clone())
+        self.retained
+            .iter()
+            .filter(|entry| matches(filter, entry))
+            .map(|entry| entry.message.clone())
     }
 
     /// Adds a client that has everything up to `position`.
@@ -150,6 +155,7 @@ impl Fanout {
             self.bytes += log.len() * ENTRY_REF_BYTES;
             Channel { filter, log, changed: watch::Sender::new(()), idle_since: None }
         });
+
         channel.idle_since = None;
         let changes = channel.changed.subscribe();
         Cursor { channel: id, offset: channel.log.seek(position), changes }
@@ -174,6 +180,7 @@ impl Fanout {
                 idle += 1;
                 return true;
             }
+
             self.bytes -= channel.log.trim(0, 0);
             self.by_filter.remove(&channel.filter);
             for prefix in channel.filter.prefixes() {

@@ -63,7 +63,10 @@ impl ReplayLog {
     /// A copy with only some entries. All evicted events count as its own.
     pub(super) fn filtered(&self, matches: impl Fn(&Entry) -> bool) -> Self {
         let mut copy = Self { entries: RingLog::default(), ..*self };
-        self.entries.iter().filter(|(_, it)| matches(it)).for_each(|(_, entry)| copy.push(entry));
+        self.entries
+            .iter()
+            .filter(|(_, entry)| matches(entry))
+            .for_each(|(_, entry)| copy.push(entry));
         copy
     }
 
@@ -104,7 +107,8 @@ impl ReplayLog {
             let evicted = self.start_offset - std::mem::replace(offset, self.start_offset);
             return Some((Message::Missed(Some(evicted)), self.start_position));
         }
-        let (end, entry) = self.entries.get(self.entries.partition_point(|it| it.0 <= *offset))?;
+        let (end, entry) =
+            self.entries.get(self.entries.partition_point(|(end, _)| end <= offset))?;
         *offset = *end;
         Some((entry.message.clone(), entry.position))
     }

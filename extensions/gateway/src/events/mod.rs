@@ -13,7 +13,6 @@ mod log;
 pub(crate) mod multiplex;
 
 use std::convert::Infallible;
-use std::hash::{BuildHasher as _, Hasher as _, RandomState};
 use std::sync::Arc;
 
 use axum::Extension;
@@ -193,7 +192,7 @@ impl ExposedEvents {
         let mut running = self.running.lock();
         let current = running.get_or_insert_with(|| {
             let (subscribed, is_subscribed) = watch::channel(false);
-            let run_id = RandomState::new().build_hasher().finish();
+            let run_id = rand::random();
             let running = Arc::new(RunningFeed { run_id, fanout: Mutex::default(), is_subscribed });
             tokio::spawn(Arc::clone(self).run_feed(Arc::clone(&running), subscribed));
             running

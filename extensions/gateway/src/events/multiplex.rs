@@ -42,6 +42,7 @@ pub(crate) async fn handle(
         let message = format!("the query must name 1 to {MAX_SUBSCRIPTIONS} event types");
         return Err(Status::bad_request(message).into());
     }
+
     let mut subscriptions = Vec::new();
     for (index, (name, key)) in requested.iter().enumerate() {
         // One error for both, so that a client cannot list the exposed types.
@@ -57,17 +58,20 @@ pub(crate) async fn handle(
             last_id(&request).map(|ids| ids.split(ID_SEPARATOR).nth(index).unwrap_or_default());
         subscriptions.push(feed.subscribe(filter, id));
     }
+
     let mut initial = Vec::new();
     let mut ids = Vec::new();
     let mut updates = Vec::new();
     for (index, subscription) in join_all(subscriptions).await.into_iter().enumerate() {
-        initial
-            .extend(subscription.initial.into_iter().map(|it| to_event(&requested[index].0, it)));
+        initial.extend(
+            subscription.initial.into_iter().map(|message| to_event(&requested[index].0, message)),
+        );
         ids.push(subscription.id);
         // If one feed stops, the whole stream closes, so that the client reconnects.
         let indexed = subscription.updates.map(move |update| Some((index, update)));
         updates.push(indexed.chain(stream::iter([None])));
     }
+
     let first_id = ids.join(ID_SEPARATOR);
     let updates = stream::select_all(updates).scan(ids, move |ids, update| {
         ready(update.map(|(index, (message, id))| {

@@ -51,6 +51,7 @@ pub(super) fn check(
     if !checker.misspelled.is_empty() {
         return Err(Status::bad_request(checker.misspelled.join("; ")));
     }
+
     let warning = (!checker.unknown.is_empty()).then(|| {
         let fields = checker.unknown.join("`, `");
         format!("Warning: not in the input schema, and probably ignored: `{fields}`")
@@ -85,9 +86,13 @@ impl<'s> Checker<'s> {
         if variants.iter().any(|variant| accepts(variant, value)) {
             return None;
         }
+
+        // The host may have encoded the value as a string of JSON.
         let text: String = serde_json::from_str(value.get()).ok()?;
         let inner: &RawValue = serde_json::from_str(&text).ok()?;
-        variants.iter().find(|variant| accepts(variant, inner))?;
+        if !variants.iter().any(|variant| accepts(variant, inner)) {
+            return None;
+        }
         self.check_container(inner, &variants, path, depth).or_else(|| Some(inner.get().to_owned()))
     }
 
@@ -97,7 +102,7 @@ impl<'s> Checker<'s> {
         let mut seen = BTreeSet::new();
         while let Some(schema) = pending.pop() {
             self.consume_step()?;
-            let union = ["anyOf", "oneOf", "allOf"].map(|it| schema.get(it)?.as_array());
+            let union = ["anyOf", "oneOf", "allOf"].map(|keyword| schema.get(keyword)?.as_array());
             pending.extend(union.into_iter().flatten().flatten());
             let name = ref_name(schema);
             if let Some(name) = name.filter(|name| seen.insert(*name)) {
@@ -153,7 +158,10 @@ impl<'s> Checker<'s> {
             )
         });
         let changed: Vec<_> = changed.collect();
-        changed.iter().find(|item| item.is_some())?;
+        if changed.iter().all(Option::is_none) {
+            return None;
+        }
+
         let items =
             items.iter().zip(&changed).map(|(old, new)| new.as_deref().unwrap_or(old.get()));
         Some(format!("[{}]", Vec::from_iter(items).join(",")))
@@ -168,13 +176,16 @@ impl<'s> Checker<'s> {
     ) -> Option<String> {
         let entries =
             serde_json::Deserializer::from_str(value.get()).deserialize_map(EntriesVisitor).ok()?;
-        let mut changed = Vec::new();
         for (name, field) in &entries {
             self.steps += variants.len();
             self.consume_step()?;
             // Drop the variants with another tag.
-            variants.retain(|variant| property(variant, name).is_none_or(|it| has_tag(it, field)));
+            variants.retain(|variant| {
+                property(variant, name).is_none_or(|schema| has_tag(schema, field))
+            });
         }
+
+        let mut changed = Vec::new();
         for (name, field) in &entries {
             let path = if path.is_empty() { name.clone() } else { format!("{path}.{name}") };
             let path = path.get(..path.floor_char_boundary(MAX_PATH_BYTES)).unwrap_or_default();
@@ -189,7 +200,10 @@ impl<'s> Checker<'s> {
             }
             changed.push(self.check_value(field, schemas, path, depth));
         }
-        changed.iter().find(|field| field.is_some())?;
+        if changed.iter().all(Option::is_none) {
+            return None;
+        }
+
         let entries = entries.iter().zip(&changed).map(|((name, old), new)| {
             format!("{}:{}", Value::from(name.as_str()), new.as_deref().unwrap_or(old.get()))
         });
@@ -214,13 +228,16 @@ impl<'s> Checker<'s> {
                 || variant.get("additionalProperties") == Some(&Value::Bool(true))
         };
         // The service rejects an unknown field of a closed object, and lists the known ones.
-        let is_closed = |it: &&Value| it.get("additionalProperties") == Some(&Value::Bool(false));
+        let is_closed =
+            |variant: &&Value| variant.get("additionalProperties") == Some(&Value::Bool(false));
         let is_full = self.misspelled.len() + self.unknown.len() >= MAX_REPORTED_FIELDS;
         if is_full || variants.iter().any(may_accept) || variants.iter().all(is_closed) {
             return;
         }
+
         let provided: BTreeSet<_> = provided.iter().map(|(name, _)| name).collect();
-        let known = variants.iter().filter_map(|it| it.get("properties")?.as_object()).flatten();
+        let known =
+            variants.iter().filter_map(|variant| variant.get("properties")?.as_object()).flatten();
         let absent = known.map(|(name, _)| name).filter(|name| !provided.contains(name));
         match closest_field(name, absent) {
             Some(suggestion) => {
@@ -235,12 +252,14 @@ impl<'s> Checker<'s> {
 fn closest_field<'k>(name: &str, known: impl Iterator<Item = &'k String>) -> Option<&'k String> {
     let normalize = |name: &str| name.replace(['_', '-', ' '], "").to_lowercase();
     let name = normalize(name);
-    let known = Vec::from_iter(known.map(|it| (normalize(it), it)));
+    let known = Vec::from_iter(known.map(|field| (normalize(field), field)));
     // Short names must match exactly, because unrelated ones are often two edits apart.
-    let candidates = known.iter().map(|(it, _)| it.as_str());
-    let found =
-        closest(&name, candidates.filter(|it| *it == name || it.len().min(name.len()) > 3))?;
-    known.iter().find(|(it, _)| *it == found).map(|(_, original)| *original)
+    let candidates = known.iter().map(|(normal, _)| normal.as_str());
+    let found = closest(
+        &name,
+        candidates.filter(|normal| *normal == name || normal.len().min(name.len()) > 3),
+    )?;
+    known.iter().find(|(normal, _)| *normal == found).map(|(_, original)| *original)
 }
 
 fn property<'s>(schema: &'s Value, name: &str) -> Option<&'s Value> {

@@ -6,6 +6,7 @@
 //! Limit: a notification cancels only requests on the gateway that receives it.
 
 use std::collections::BTreeMap;
+use std::mem::DropGuard;
 
 use axum::http::{HeaderMap, HeaderValue};
 use macula::sync::Mutex;
@@ -52,7 +53,13 @@ impl RequestsInFlight {
         let Some(key) = key else { return Some(request.await) };
 
         // Declared first, so that it is dropped after the receiver.
-        let _guard = RemoveIfUnused { requests: self, key: &key };
+        let _remove_if_unused = DropGuard::new(&key, |key| {
+            let mut requests = self.0.lock();
+            if requests.get(key).is_some_and(watch::Sender::is_closed) {
+                requests.remove(key);
+            }
+        });
+
         let mut cancelled = self.0.lock().entry(key.clone()).or_default().subscribe();
         tokio::select! {
             biased;
@@ -63,21 +70,6 @@ impl RequestsInFlight {
 
     pub(super) fn cancel(&self, key: &RequestKey) {
         self.0.lock().remove(key);
-    }
-}
-
-/// On drop, removes the entry of `key` unless another request still shares it.
-struct RemoveIfUnused<'a> {
-    requests: &'a RequestsInFlight,
-    key: &'a RequestKey,
-}
-
-impl Drop for RemoveIfUnused<'_> {
-    fn drop(&mut self) {
-        let mut requests = self.requests.0.lock();
-        if requests.get(self.key).is_some_and(watch::Sender::is_closed) {
-            requests.remove(self.key);
-        }
     }
 }
 

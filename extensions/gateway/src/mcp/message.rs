@@ -169,7 +169,7 @@ fn is_id(id: &RawValue) -> bool {
 
 /// Decodes a header value of the form `=?base64?…?=`. Other values stand for themselves.
 fn decode_header(value: &[u8]) -> Cow<'_, [u8]> {
-    let encoded = value.strip_prefix(b"=?base64?").and_then(|rest| rest.strip_suffix(b"?="));
+    let encoded = value.strip_circumfix(b"=?base64?", b"?=");
     encoded
         .and_then(|encoded| BASE64_STANDARD.decode(encoded).ok())
         .map_or(Cow::Borrowed(value), Cow::Owned)

@@ -15,6 +15,7 @@ mod tool;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::extract::{Request, State};
 use axum::http::header::{CONTENT_TYPE, ORIGIN};
@@ -31,11 +32,12 @@ use self::arguments::CheckedArguments;
 use self::cancellation::{RequestKey, RequestsInFlight, new_session_id};
 use self::message::{HANDSHAKE_VERSIONS, Message, ProtocolFamily, RpcError, versions};
 pub use self::options::Tool;
-use crate::call::{AuthorizedRequest, ExposedMethod, RequestReader};
+use crate::call::ExposedMethod;
 use crate::descriptions::MAX_AGE;
-use crate::gateway::ApiSettings;
 use crate::recording::recorded_as;
+use crate::request::{AuthorizedRequest, RequestReader};
 use crate::response::{CallFailure, json_response};
+use crate::settings::ApiSettings;
 use crate::wire_keys::MCP_SESSION_HEADER;
 
 /// The tools of a gateway.
@@ -124,7 +126,7 @@ pub(crate) async fn handle(
 
 impl McpServer {
     pub(crate) fn new(
-        settings: &ApiSettings,
+        settings: ApiSettings,
         tools: Vec<(Tool, ExposedMethod)>,
         reader: RequestReader,
         origins: BTreeSet<String>,
@@ -132,14 +134,7 @@ impl McpServer {
         let names = tool::names(&Vec::from_iter(tools.iter().map(|(tool, _)| tool)));
         let tools = names.into_iter().zip(tools).collect();
         let info = json!({ "name": settings.title, "version": settings.version });
-        Self {
-            info,
-            settings: settings.clone(),
-            tools,
-            reader,
-            origins,
-            in_flight: RequestsInFlight::default(),
-        }
+        Self { info, settings, tools, reader, origins, in_flight: RequestsInFlight::default() }
     }
 
     /// Rejects requests from unlisted origins. An origin equal to the host proves nothing, because
@@ -177,8 +172,7 @@ impl McpServer {
             ("server/discover", ProtocolFamily::Stateless) => {
                 let discovery =
                     json!({ "supportedVersions": versions(), "capabilities": capabilities });
-                let is_cacheable = true;
-                with_cache_hints(discovery, is_cacheable).into()
+                with_cache_hints(discovery, MAX_AGE).into()
             }
             ("tools/list", _) => self.list(message, protocol_family, &request).await?.into(),
             ("tools/call", _) => self.call(message, request).await?,
@@ -213,7 +207,7 @@ impl McpServer {
 
         let mut tools = Vec::new();
         // A tool without a description is listed without types, and such a list must not be cached.
-        let mut is_complete = true;
+        let mut ttl = MAX_AGE;
         for (name, (options, tool)) in &self.tools {
             if !request.scope.allows_method(&tool.service, &tool.method) {
                 continue;
@@ -221,7 +215,9 @@ impl McpServer {
 
             let service = services.get(&*tool.service).and_then(Option::as_deref);
             let description = service.zip(tool.find(service));
-            is_complete &= description.is_some();
+            if description.is_none() {
+                ttl = Duration::ZERO;
+            }
             // A tool call cannot carry an input stream.
             if !description.is_some_and(|(_, method)| method.takes_stream) {
                 tools.push(tool::definition(name, options, description, request, &self.settings));
@@ -230,7 +226,7 @@ impl McpServer {
 
         let list = json!({ "tools": tools });
         Ok(if protocol_family == ProtocolFamily::Stateless {
-            with_cache_hints(list, is_complete)
+            with_cache_hints(list, ttl)
         } else {
             list
         })
@@ -300,8 +296,8 @@ impl McpServer {
 
 /// Sets how long the client may cache a result. The scope is private, since other clients may not
 /// be allowed to see it.
-fn with_cache_hints(mut result: Value, is_cacheable: bool) -> Value {
-    result["ttlMs"] = if is_cacheable { MAX_AGE.as_secs() * 1000 } else { 0 }.into();
+fn with_cache_hints(mut result: Value, ttl: Duration) -> Value {
+    result["ttlMs"] = (ttl.as_secs() * 1000).into();
     result["cacheScope"] = "private".into();
     result
 }

@@ -9,12 +9,13 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, timeout};
 
 use super::Tool;
-use crate::call::{AuthorizedRequest, ExposedMethod, MethodOutput};
+use crate::call::{ExposedMethod, MethodOutput};
 use crate::dialect;
-use crate::gateway::ApiSettings;
 use crate::keyed::{add_key_argument, take_key_argument};
 use crate::openapi::{arguments_schema, result_schema};
+use crate::request::AuthorizedRequest;
 use crate::response::{CallFailure, ItemStream};
+use crate::settings::ApiSettings;
 
 /// Maximum length of a tool name. MCP allows longer names and dots, but many model APIs do not.
 const MAX_NAME_LEN: usize = 64;
@@ -28,6 +29,7 @@ pub(super) fn names(tools: &[&Tool]) -> Vec<String> {
         name.chars().map(sanitize).collect()
     };
     let base_names: Vec<_> = tools.iter().map(base_name).collect();
+
     let unique = |(name, Tool { service, method, .. }): (&String, &Tool)| {
         let is_unique = base_names.iter().filter(|other| *other == name).count() == 1;
         if is_unique && (1..=MAX_NAME_LEN).contains(&name.len()) {
@@ -62,6 +64,7 @@ pub(super) fn definition(
         "inputSchema": { "type": "object" },
         "annotations": tool.hints(),
     });
+
     let Some((service, method)) = description else { return definition };
     let mut input = arguments_schema(service, method);
     let mut output = output_schema(service, method);
@@ -72,6 +75,7 @@ pub(super) fn definition(
     if service.keyed {
         add_key_argument(&mut input, &request.headers);
     }
+
     definition["inputSchema"] = input;
     definition["outputSchema"] = output;
     definition["annotations"]["idempotentHint"] = method.idempotent.into();

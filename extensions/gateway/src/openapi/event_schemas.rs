@@ -9,14 +9,14 @@ use tokio::time::{Instant, timeout};
 
 use crate::descriptions::{DESCRIBE_TIMEOUT, MAX_AGE, RETRY_DELAY, SCHEMAS_TIMEOUT};
 
-pub(super) struct EventSchemas {
+pub(crate) struct EventSchemas {
     node: Node,
     /// Each schema, with the time at which it is due for a refresh.
     cached: Mutex<BTreeMap<String, (Option<Value>, Instant)>>,
 }
 
 impl EventSchemas {
-    pub(super) fn new(node: &Node) -> Self {
+    pub(crate) fn new(node: &Node) -> Self {
         Self { node: node.clone(), cached: Mutex::default() }
     }
 

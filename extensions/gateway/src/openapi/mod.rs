@@ -12,33 +12,32 @@ use axum::http::header::CACHE_CONTROL;
 use axum::http::request::Parts;
 use axum::response::{IntoResponse as _, Response};
 use futures_util::future::{join, join_all};
+use nebula::Status;
 use nebula::nodes::{SchemaDefinitions, ServiceDescription};
-use nebula::{Node, Status};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Map, Value, json};
 
-use self::event_schemas::EventSchemas;
+pub(crate) use self::event_schemas::EventSchemas;
 use self::operation::STATUS_PLACEHOLDER;
-pub(crate) use self::operation::{
-    COMPONENTS_PREFIX, DEFS_PREFIX, arguments, arguments_schema, result_schema,
-};
+pub(crate) use self::operation::{arguments, arguments_schema, result_schema};
 use crate::access::AccessControl;
 use crate::descriptions::DescriptionCache;
-use crate::dialect;
-use crate::gateway::ApiSettings;
+use crate::dialect::{self, COMPONENTS_PREFIX, DEFS_PREFIX};
 use crate::keyed::key_parameter;
 use crate::login::Login;
 use crate::response::{CallFailure, json_response};
 use crate::scope::Scope;
+use crate::settings::ApiSettings;
 
 /// The exposed methods and events, and their descriptions from the cluster.
 pub(crate) struct OpenApiDocument {
-    settings: ApiSettings,
-    methods: BTreeMap<String, BTreeSet<String>>,
-    events: BTreeSet<String>,
-    descriptions: Arc<DescriptionCache>,
-    event_schemas: EventSchemas,
-    access: Arc<AccessControl>,
-    login: Option<Login>,
+    pub(crate) settings: ApiSettings,
+    pub(crate) methods: BTreeMap<String, BTreeSet<String>>,
+    pub(crate) events: BTreeSet<String>,
+    pub(crate) descriptions: Arc<DescriptionCache>,
+    pub(crate) event_schemas: EventSchemas,
+    pub(crate) access: Arc<AccessControl>,
+    pub(crate) login: Option<Login>,
 }
 
 pub(crate) async fn handle(
@@ -52,10 +51,12 @@ pub(crate) async fn handle(
     } else {
         Scope::all()
     };
+
     let services =
         join_all(document.methods.keys().map(|name| document.descriptions.get_schemas(name)));
     let events = join_all(document.events.iter().map(|name| document.event_schemas.get(name)));
     let (services, events) = join(services, events).await;
+
     let rendered = tokio::task::spawn_blocking(move || {
         // The router may be nested in another router.
         let base = uri.path().strip_suffix("/openapi.json").filter(|base| !base.is_empty());
@@ -67,26 +68,6 @@ pub(crate) async fn handle(
 }
 
 impl OpenApiDocument {
-    pub(crate) fn new(
-        node: &Node,
-        settings: ApiSettings,
-        methods: BTreeMap<String, BTreeSet<String>>,
-        events: BTreeSet<String>,
-        descriptions: Arc<DescriptionCache>,
-        access: Arc<AccessControl>,
-        login: Option<Login>,
-    ) -> Self {
-        Self {
-            settings,
-            methods,
-            events,
-            descriptions,
-            event_schemas: EventSchemas::new(node),
-            access,
-            login,
-        }
-    }
-
     /// `services` and `events` hold the known descriptions of the exposed services and events, in
     /// the same order.
     fn render(
@@ -102,12 +83,14 @@ impl OpenApiDocument {
         if !self.settings.adapts_schemas {
             add_status_schema(&mut definitions, "Status");
         }
+
         for ((name, methods), service) in self.methods.iter().zip(services) {
             let mut methods = methods.clone();
             methods.retain(|method| scope.allows_method(name, method));
             if methods.is_empty() {
                 continue;
             }
+
             let docs = service.as_ref().map_or("", |service| &service.docs);
             tags.push(json!({ "name": name, "description": docs }));
             let mut path_items =
@@ -118,11 +101,13 @@ impl OpenApiDocument {
             }
             paths.extend(path_items.as_object_mut().map(std::mem::take).unwrap_or_default());
         }
+
         let events = self.events.iter().zip(events);
         for (name, schema) in events.filter(|(name, _)| scope.event_keys(name).is_some()) {
             let schema = schema.map(|schema| definitions.add(schema));
             paths.insert(path("events", name), json!({ "get": operation::events(name, schema) }));
         }
+
         // A type of the application keeps its name.
         let is_taken = self.settings.adapts_schemas && definitions.get("Status").is_some();
         let status_schema_name =
@@ -133,6 +118,7 @@ impl OpenApiDocument {
         if self.settings.adapts_schemas {
             dialect::openapi::adapt(&mut paths, &mut schemas);
         }
+
         let mut document = json!({
             "openapi": "3.1.0",
             "info": { "title": self.settings.title, "version": self.settings.version },
@@ -165,7 +151,11 @@ fn add_status_schema(definitions: &mut SchemaDefinitions, name: &str) -> String 
     let reference = format!("{DEFS_PREFIX}{name}");
     let added = definitions
         .add(json!({ "$ref": reference, "$defs": { name: operation::status_schema() } }));
-    added["$ref"].as_str().and_then(|it| it.strip_prefix(DEFS_PREFIX)).unwrap_or(name).to_owned()
+    added["$ref"]
+        .as_str()
+        .and_then(|target| target.strip_prefix(DEFS_PREFIX))
+        .unwrap_or(name)
+        .to_owned()
 }
 
 /// The path items of a service's exposed methods that are callable over HTTP.
@@ -195,8 +185,9 @@ fn operations(
 fn name_application_error(path_item: &mut Value, schemas: &mut Map<String, Value>) {
     let id = path_item["post"]["operationId"].as_str().unwrap_or_default();
     let words =
-        id.split(|c: char| !c.is_ascii_alphanumeric()).filter_map(|it| it.split_at_checked(1));
+        id.split(|c: char| !c.is_ascii_alphanumeric()).filter_map(|word| word.split_at_checked(1));
     let method: String = words.map(|(first, rest)| first.to_ascii_uppercase() + rest).collect();
+
     let response = path_item.pointer_mut("/post/responses/422/content/application~1json/schema");
     let Some(response) = response.filter(|schema| schema.get("$ref").is_none()) else { return };
     let error = response["properties"]["error"]["$ref"].as_str();
@@ -204,6 +195,7 @@ fn name_application_error(path_item: &mut Value, schemas: &mut Map<String, Value
         Some(error) => format!("{error}Response"),
         None => format!("{method}Error"),
     };
+
     let mut name = stem.clone();
     let mut number = 1;
     while schemas.get(&name).is_some_and(|existing| existing != response) {
@@ -217,7 +209,9 @@ fn name_application_error(path_item: &mut Value, schemas: &mut Map<String, Value
 /// Points all references to `components`. `status_schema_name` names the body of an error response.
 fn rewrite_refs(value: &mut Value, status_schema_name: &str) {
     match value {
-        Value::Array(items) => items.iter_mut().for_each(|it| rewrite_refs(it, status_schema_name)),
+        Value::Array(items) => {
+            items.iter_mut().for_each(|child| rewrite_refs(child, status_schema_name))
+        }
         Value::Object(entries) => {
             if let Some(Value::String(target)) = entries.get_mut("$ref")
                 && let Some(name) = if target == STATUS_PLACEHOLDER {
@@ -228,7 +222,7 @@ fn rewrite_refs(value: &mut Value, status_schema_name: &str) {
             {
                 *target = format!("{COMPONENTS_PREFIX}{name}");
             }
-            entries.values_mut().for_each(|it| rewrite_refs(it, status_schema_name));
+            entries.values_mut().for_each(|child| rewrite_refs(child, status_schema_name));
         }
         _ => {}
     }
@@ -241,16 +235,15 @@ pub(crate) fn path(group: &str, name: &str) -> String {
 
 /// Percent-encodes a name as a path segment.
 fn encode_path_segment(name: &str) -> String {
-    let mut encoded = String::new();
-    for byte in name.bytes() {
-        match byte {
-            // A route segment cannot begin with a colon.
-            b':' if encoded.is_empty() => encoded.push_str("%3A"),
-            b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'.' | b'_' | b'~' | b':' | b'@' => {
-                encoded.push(byte.into());
-            }
-            _ => encoded.push_str(&format!("%{byte:02X}")),
-        }
-    }
-    encoded
+    const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
+        .remove(b'-')
+        .remove(b'.')
+        .remove(b'_')
+        .remove(b'~')
+        .remove(b':')
+        .remove(b'@');
+
+    // A route segment cannot begin with a colon.
+    let encoded = utf8_percent_encode(name, ESCAPED).to_string();
+    encoded.strip_prefix(':').map(|rest| format!("%3A{rest}")).unwrap_or(encoded)
 }

@@ -8,9 +8,6 @@ use serde_json::{Map, Value, json};
 use super::rust_types::{is_optional, type_schema, value_type};
 use crate::response::is_failure;
 
-/// `$ref` prefixes: in service descriptions, and in the OpenAPI document.
-pub(crate) const DEFS_PREFIX: &str = "#/$defs/";
-pub(crate) const COMPONENTS_PREFIX: &str = "#/components/schemas/";
 /// Placeholder for the `$ref` of the error schema, whose name is chosen last.
 pub(super) const STATUS_PLACEHOLDER: &str = "#status";
 
@@ -62,11 +59,12 @@ pub(super) fn call(service: &str, name: &str, method: Option<&MethodDescription>
         _ => response("The result", "application/json", returns),
     };
     responses.insert("200".to_owned(), result);
+
     let docs = method.map_or("", |method| &method.docs);
     let gaps = method
         .and_then(|method| method.schemas.as_ref())
         .iter()
-        .flat_map(|it| &it.gaps)
+        .flat_map(|schemas| &schemas.gaps)
         .fold(String::new(), |notes, gap| format!("{notes}\n\nNot described: {gap}"));
     json!({
         "operationId": format!("{service}.{name}"),

@@ -38,7 +38,7 @@ fn ok_type(ty: &str) -> &str {
 fn schema(ty: &str, depth: usize) -> Value {
     let unknown = || json!({ "description": format!("Not described: `{ty}`") });
     let Some(depth) = depth.checked_sub(1) else { return unknown() };
-    if let Some(inner) = ty.strip_prefix('(').and_then(|rest| rest.strip_suffix(')')) {
+    if let Some(inner) = ty.strip_circumfix('(', ')') {
         return match &split(inner)[..] {
             [] => json!({ "type": "null" }),
             items => {

@@ -98,19 +98,9 @@ pub(super) struct ConnectionStream {
 }
 
 impl ConnectionStream {
-    pub(super) fn new(stream: TcpStream) -> (Self, Arc<ConnectionFlags>) {
-        let connection = Arc::<ConnectionFlags>::default();
-        let shared = Arc::clone(&connection);
-        (
-            Self {
-                stream,
-                connection: shared,
-                is_shut_down: false,
-                write_timer: None,
-                lingering_close: None,
-            },
-            connection,
-        )
+    pub(super) fn new(stream: TcpStream, connection: &Arc<ConnectionFlags>) -> Self {
+        let connection = Arc::clone(connection);
+        Self { stream, connection, is_shut_down: false, write_timer: None, lingering_close: None }
     }
 
     /// Reads and discards data until the client closes the connection (a lingering close, RFC 9112,
@@ -288,7 +278,8 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         for (is_upgraded, delay) in [(false, DISCARD_IDLE_TIMEOUT), (true, Duration::ZERO)] {
             let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
-            let (mut stream, flags) = ConnectionStream::new(listener.accept().await.unwrap().0);
+            let flags = Arc::<ConnectionFlags>::default();
+            let mut stream = ConnectionStream::new(listener.accept().await.unwrap().0, &flags);
             flags.is_upgraded.store(is_upgraded, Ordering::Relaxed);
             client.write_u8(1).await.unwrap();
             stream.read_u8().await.unwrap();

@@ -159,8 +159,8 @@ impl<T> Serve<'_, T> {
 
         let output = loop {
             tokio::select! {
-                accepted = accept(&listener) => {
-                    connections.spawn(serve_connection(accepted, app.clone(), phases.clone()));
+                (stream, peer) = accept(&listener) => {
+                    connections.spawn(serve_connection(stream, peer, app.clone(), phases.clone()));
                 }
                 Some(_) = connections.join_next() => {}
                 output = &mut stop => break output,
@@ -174,8 +174,8 @@ impl<T> Serve<'_, T> {
         let wait = if drop_syn_packets(&listener) { HANDSHAKE_WAIT } else { Duration::ZERO };
         let deadline = Instant::now() + BACKLOG_DRAIN_TIMEOUT;
         while Instant::now() < deadline {
-            let Ok(accepted) = timeout(wait, accept(&listener)).await else { break };
-            connections.spawn(serve_connection(accepted, app.clone(), phases.clone()));
+            let Ok((stream, peer)) = timeout(wait, accept(&listener)).await else { break };
+            connections.spawn(serve_connection(stream, peer, app.clone(), phases.clone()));
         }
         close(listener);
 
@@ -323,7 +323,8 @@ async fn accept(listener: &TcpListener) -> (TcpStream, SocketAddr) {
 /// Serves HTTP/1 on one connection. In the phase `Closing`, it finishes the request in flight and
 /// closes the connection.
 async fn serve_connection(
-    (stream, peer): (TcpStream, SocketAddr),
+    stream: TcpStream,
+    peer: SocketAddr,
     app: Router,
     mut phases: watch::Receiver<ShutdownPhase>,
 ) {
@@ -336,7 +337,8 @@ async fn serve_connection(
         .set_tcp_notsent_lowat(128 << 10)
         .discard("only affects performance");
 
-    let (stream, connection) = ConnectionStream::new(stream);
+    let connection = Arc::default();
+    let stream = ConnectionStream::new(stream, &connection);
     let timer = RequestTimer::new(&connection);
     let server = ServerState(phases.clone());
     let service = service_fn(move |request: Request<Incoming>| {
