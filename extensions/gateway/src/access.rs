@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use axum::http::request::Parts;
 use futures_util::future::BoxFuture;
-use macula::IncidentKind;
+use nebula::diagnostics::IncidentKind;
+use nebula::extend::NodeExt as _;
 use nebula::{Headers, Node, Status};
 
 use crate::scope::{Keys, Scope};
@@ -53,14 +54,14 @@ impl AccessControl {
              `Gateway::scope`, or use `expose_public_events` if this is intended"
         );
         let weak_access = Arc::downgrade(self);
-        let mesh = node.mesh().clone();
+        let incidents = node.incidents();
         let mut node_events = node.events();
         node.runtime().spawn(async move {
             let mut ticks = tokio::time::interval(INCIDENT_INTERVAL);
             while weak_access.strong_count() > 0 {
                 tokio::select! {
                     _ = ticks.tick() => for event in &events {
-                        mesh.note_incident(IncidentKind::UnscopedEvents, event, "");
+                        incidents.note(IncidentKind::UnscopedEvents, event, "");
                     },
                     // The stream closes when the node stops.
                     event = node_events.next() => if event.is_none() { return },

@@ -10,37 +10,24 @@
 //! whether it returns a stream, from a cached description that the service's nodes provide. That
 //! description may be missing or outdated.
 
-use std::fmt::Display;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use axum::body::{Body, HttpBody as _};
 use axum::extract::{Request, State};
-use axum::http::header::{CONTENT_LENGTH, CONTENT_TYPE, ORIGIN};
-use axum::http::request::Parts;
-use axum::http::{HeaderMap, HeaderValue};
 use axum::response::Response;
 use futures_util::{StreamExt as _, TryStreamExt as _};
+use nebula::call::Executed;
 use nebula::call::KEY_HEADER;
-use nebula::call::{Executed, TraceContext};
-use nebula::extend::work::{TRACEPARENT_HEADER, TRACESTATE_HEADER};
+use nebula::extend::NodeExt as _;
 use nebula::nodes::{MethodDescription, ServiceDescription};
-use nebula::{Headers, Node, Status};
+use nebula::{Node, Status};
 use serde_json::value::RawValue;
-use tokio::time::{Instant, timeout};
 
-use crate::access::AccessControl;
 use crate::descriptions::{DESCRIBE_TIMEOUT, DescriptionCache, SCHEMAS_TIMEOUT};
-use crate::keyed::copy_key;
-use crate::recording::RequestTrace;
 use crate::redaction::Redactor;
 use crate::request::{AuthorizedRequest, CallSpan, RequestReader, invalid_json};
 use crate::response;
 use crate::response::{CallFailure, ItemStream, json_response};
-use crate::scope::Scope;
-use crate::wire_keys::TIMEOUT_HEADER;
 
 /// Cap on the client's timeout while the method has no description.
 const MAX_UNDESCRIBED_TIMEOUT: Duration = Duration::from_secs(5);
@@ -149,7 +136,7 @@ impl ExposedMethod {
 
         let providers = self.node.cluster().instances(&self.service);
         let mut records =
-            providers.iter().filter_map(|provider| self.node.mesh().record(&provider.node));
+            providers.iter().filter_map(|provider| self.node.membership().record(&provider.node));
         !providers.is_empty() && !records.any(|record| selector.matches(&record.name, &record.tags))
     }
 

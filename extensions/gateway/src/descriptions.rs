@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use macula::sync::Mutex;
 use nebula::Node;
+use nebula::extend::util::Mutex;
 use nebula::nodes::ServiceDescription;
 use tokio::time::{Instant, timeout};
 

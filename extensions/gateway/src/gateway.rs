@@ -6,25 +6,14 @@ mod tools;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::future::Future;
-use std::sync::Arc;
 
-use axum::Router;
 use axum::http::request::Parts;
-use axum::middleware::{from_fn, from_fn_with_state};
-use axum::routing::{get, post};
 use nebula::{Headers, Node, Status};
 
 use crate::access::AccessControl;
-use crate::call;
-use crate::cors::{cors, normalize_origin};
-use crate::descriptions::DescriptionCache;
-use crate::events::multiplex::{self, MultiplexedEvents};
-use crate::events::{self, ExposedEvents};
-use crate::gzip;
-use crate::login::{self, Login};
-use crate::mcp::{self, McpServer, Tool};
-use crate::recording::recorded;
-use crate::redaction::Redactor;
+use crate::cors::normalize_origin;
+use crate::login::Login;
+use crate::mcp::Tool;
 use crate::scope::Scope;
 use crate::settings::ApiSettings;
 

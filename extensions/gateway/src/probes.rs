@@ -17,7 +17,7 @@ use crate::server::ServerState;
 /// | `/live` | no service of the node has failed permanently | 503: restart the process |
 /// | `/ready` | the node has joined, is not drained, [excluded](Node::is_excluded) or shutting down, and all its services accept calls | 503: wait |
 ///
-/// A replica is not ready either while it is [isolated](macula::Mesh::is_isolated). That is a node
+/// A replica is not ready either while it is [isolated](nebula::extend::Membership::is_isolated). That is a node
 /// with a replica count, or a member of its topology.
 ///
 /// `/ready?min_members=2` also fails while the node is isolated, or sees fewer live members, including
@@ -79,11 +79,11 @@ async fn ready(
         reasons.push("the node is excluded: its certificate has expired or was revoked".to_owned());
     } else if node.is_drained() {
         reasons.push("an operator has drained the node".to_owned());
-    } else if !node.mesh().has_joined() {
+    } else if !node.membership().has_joined() {
         reasons.push("the node has not joined its cluster yet".to_owned());
-    } else if node.is_isolated_replica() || (min_members > 1 && node.mesh().is_isolated()) {
+    } else if node.is_isolated_replica() || (min_members > 1 && node.membership().is_isolated()) {
         reasons.push("the node has not reached most of its seeds".to_owned());
-    } else if node.mesh().view().nodes().len() < min_members {
+    } else if node.membership().view().nodes().len() < min_members {
         reasons.push(format!("the node sees fewer than {min_members} members"));
     }
 

@@ -9,14 +9,12 @@ use std::sync::Arc;
 
 use axum::extract::{Request, State};
 use axum::http::{HeaderValue, StatusCode};
-use axum::middleware::{Next, from_fn_with_state};
+use axum::middleware::Next;
 use axum::response::Response;
-use axum::routing::MethodRouter;
+use nebula::Status;
 use nebula::call::TraceContext;
-use nebula::diagnostics::WorkKind;
 use nebula::extend::work::TRACEPARENT_HEADER;
-use nebula::extend::work::{WorkMeter, WorkOutcome, WorkStart, meter, new_trace};
-use nebula::{Node, Status};
+use nebula::extend::work::{WorkMeter, WorkOutcome, WorkStart, new_trace};
 use tracing::Instrument as _;
 
 use crate::wire_keys::{TRACE_HEADER, TRACE_ID_HEADER};

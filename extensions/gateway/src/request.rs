@@ -12,7 +12,8 @@ use axum::http::header::{CONTENT_LENGTH, CONTENT_TYPE, ORIGIN};
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue};
 use futures_util::StreamExt as _;
-use nebula::call::{KEY_HEADER, TRACEPARENT_HEADER, TRACESTATE_HEADER, TraceContext};
+use nebula::call::{KEY_HEADER, TraceContext};
+use nebula::extend::work::{TRACEPARENT_HEADER, TRACESTATE_HEADER};
 use nebula::{Headers, Status};
 use tokio::time::{Instant, timeout};
 

@@ -138,7 +138,7 @@ pub enum JobState {
 
 impl JobState {
     /// All states.
-    pub const ALL: &[Self] = &[
+    pub(crate) const ALL: &[Self] = &[
         Self::Due,
         Self::Running,
         Self::Scheduled,
@@ -149,7 +149,7 @@ impl JobState {
     ];
 
     /// Returns the state's name in lower case.
-    pub fn as_str(self) -> &'static str {
+    pub(crate) fn as_str(self) -> &'static str {
         match self {
             Self::Due => "due",
             Self::Running => "running",

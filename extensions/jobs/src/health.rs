@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Display;
 
-use macula::sync::Mutex;
+use nebula::extend::util::Mutex;
 
 /// The last error of each activity, such as `claim jobs`, until the activity succeeds again.
 #[derive(Default)]

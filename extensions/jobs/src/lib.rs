@@ -7,7 +7,7 @@
 //!
 //! | feature | adds |
 //! |---|---|
-//! | `postgres` (default) | `Jobs`; without it there are only [`CurrentJob`] for handlers, and [`admin`] and [`migration_sql`] for tools |
+//! | `postgres` (default) | `Jobs`; without it there are only [`CurrentJob`] for handlers, and [`admin`], [`tables`] and [`migration_sql`] for tools |
 //! | `tls` | TLS with certificate checks, configured by the URL |
 //! | `sqlx` | support for sqlx transactions in `within` |
 //! | `metrics` | counts and timings, recorded through the `metrics` crate |
@@ -37,7 +37,6 @@ mod queue;
 mod runner;
 #[cfg(feature = "postgres")]
 mod store;
-#[doc(hidden)]
 pub mod tables;
 #[cfg(feature = "testing")]
 pub mod testing;

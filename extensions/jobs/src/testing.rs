@@ -35,10 +35,10 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use macula::sync::Mutex;
 use nebula::call::Idempotent;
 use nebula::call::{KEY_HEADER, StoreError, StoredCall};
 use nebula::codec::{self, Format};
+use nebula::extend::util::Mutex;
 use nebula::{Call, Node};
 use serde::de::DeserializeOwned;
 

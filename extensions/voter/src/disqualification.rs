@@ -3,7 +3,7 @@
 //!
 //! The voter stores its disqualification, because a partition may hide the evidence after a restart.
 
-use macula::text::Safe;
+use nebula::extend::util::text::Safe;
 use serde::{Deserialize, Serialize};
 
 /// The name of the journal's value that holds the [`Disqualification`].

@@ -8,12 +8,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use macula::cancel::SpawnOnDrop;
+use nebula::extend::util::SpawnOnDrop;
 use nebula::plugin::{Host, Plugin};
 use nebula::{Node, Service, ServiceHandle, plugin};
 use openraft::{Config, SnapshotPolicy};
-use tracing::instrument::WithSubscriber as _;
-use tracing::subscriber::NoSubscriber;
 
 use crate::admin::running::RunningVoter;
 use crate::admin::voters::check_names;
@@ -28,12 +26,10 @@ use crate::locks::LockService;
 use crate::membership::bootstrap::bootstrap_and_watch;
 use crate::membership::change::change_voters;
 use crate::membership::duplicates::watch_for_duplicates;
-use crate::peers::exchange;
 use crate::peers::exchange::{ChangeRefused, VoterChange, VoterExchange, VoterInfo};
-use crate::peers::network::VoterNetwork;
 use crate::raft::store;
 use crate::raft::store::{TableStore, VoterLogStore};
-use crate::raft::types::{LogId, Raft};
+use crate::raft::types::LogId;
 use crate::wire_keys::ID_METADATA;
 
 /// The name of the journal file in a voter's data directory.

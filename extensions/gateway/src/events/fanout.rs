@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use nebula_util::event_store::ByteSize as _;
+use nebula::extend::util::event_store::ByteSize as _;
 use tokio::sync::watch;
 use tokio::time::Instant;
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use nebula_util::event_store::{ByteSize, CompactedLog, RingLog};
+use nebula::extend::util::event_store::{ByteSize, CompactedLog, RingLog};
 
 use super::filter::EventKey;
 

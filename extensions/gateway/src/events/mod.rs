@@ -23,11 +23,12 @@ use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse, Response};
 use futures_util::stream::BoxStream;
 use futures_util::{FutureExt as _, Stream, StreamExt as _, stream};
-use macula::sync::Mutex;
-use macula::trust::access::Permission;
+use nebula::extend::NodeExt as _;
 use nebula::extend::events::{FeedItem, event_feed};
+use nebula::extend::util::Discard as _;
+use nebula::extend::util::Mutex;
+use nebula::trust::access::Permission;
 use nebula::{Node, Status};
-use nebula_util::discard::Discard as _;
 use serde::Deserialize;
 use tokio::sync::watch;
 use tokio::time::{Instant, interval};
@@ -184,7 +185,7 @@ impl ExposedEvents {
 
     /// Whether the cluster's access policy lets the gateway's node subscribe to these events.
     fn may_subscribe(&self) -> bool {
-        self.node.mesh().authorize(self.node.id(), Permission::Subscribe(&self.name)).is_ok()
+        self.node.access().authorize(self.node.id(), Permission::Subscribe(&self.name)).is_ok()
     }
 
     /// Returns the running feed, starting it if necessary.

@@ -15,8 +15,8 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use macula_selector::closest;
 use nebula::Status;
+use nebula::extend::util::closest;
 use nebula::nodes::SchemaDefinitions;
 use serde::de::{Deserializer as _, MapAccess, Visitor};
 use serde_json::Value;

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::mem::DropGuard;
 
 use axum::http::{HeaderMap, HeaderValue};
-use macula::sync::Mutex;
+use nebula::extend::util::Mutex;
 use serde_json::Value;
 use serde_json::value::RawValue;
 use tokio::sync::watch;

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use macula::sync::Mutex;
 use nebula::Node;
+use nebula::extend::util::Mutex;
 use serde_json::Value;
 use tokio::time::{Instant, timeout};
 

@@ -1,7 +1,7 @@
 //! A socket filter that drops SYN packets for a listener that is about to close.
 
 #[cfg(target_os = "linux")]
-use nebula_util::discard::Discard as _;
+use nebula::extend::util::Discard as _;
 use tokio::net::TcpListener;
 
 /// Makes the kernel ignore new connections, and returns whether that succeeded.

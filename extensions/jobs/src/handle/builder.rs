@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use nebula::Node;
+use nebula::extend::NodeExt as _;
 use tokio_postgres::Socket;
 use tokio_postgres::tls::{MakeTlsConnect, TlsConnect};
 
@@ -54,7 +55,7 @@ impl JobsBuilder {
         let node = node.clone();
         let mut settings = Settings::default();
         // A remote handler runs until its node has declared the runner dead.
-        settings.lease += node.mesh().acceptable_pause();
+        settings.lease += node.membership().acceptable_pause();
         Self {
             node,
             backend,

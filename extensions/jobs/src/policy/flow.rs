@@ -2,7 +2,7 @@
 //!
 //! The hashes are stored, so they must never change. Two keys that collide share one flow.
 
-use nebula_util::fnv::{FNV_OFFSET, fnv1a};
+use nebula::extend::util::fnv::{FNV_OFFSET, fnv1a};
 
 /// The largest hash. `nebula_jobs_sample` has the same number.
 pub(crate) const MAX_HASH: i64 = 1 << 62;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use nebula::CallError;
 use nebula::call::Executed;
 use nebula::call::{KEY_HEADER, Outcome as CallOutcome, StoredCall};
-use nebula_util::backoff::{Backoff, jitter};
+use nebula::extend::util::backoff::{Backoff, jitter};
 
 use super::isolation;
 use super::settings::Settings;

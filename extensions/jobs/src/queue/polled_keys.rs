@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
-use macula::sync::Mutex;
+use nebula::extend::util::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use crate::store::types::NewJob;

@@ -3,7 +3,7 @@
 use std::sync::{Arc, LazyLock, Weak};
 
 use futures_util::future::join_all;
-use macula::sync::Mutex;
+use nebula::extend::util::Mutex;
 use nebula::nodes::NodeId;
 
 use super::Queue;

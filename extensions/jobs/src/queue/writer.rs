@@ -13,10 +13,10 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
-use macula::sync::Mutex;
+use nebula::extend::util::Discard as _;
+use nebula::extend::util::Mutex;
+use nebula::extend::util::backoff::Backoff;
 use nebula::{Node, event};
-use nebula_util::backoff::Backoff;
-use nebula_util::discard::Discard as _;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout, timeout_at};

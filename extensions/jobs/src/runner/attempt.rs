@@ -14,15 +14,16 @@ use std::task::Poll;
 use std::time::{Duration, SystemTime};
 
 use futures_util::FutureExt as _;
-use macula::directory::NodeStatus;
 use nebula::call::StoredCall;
 use nebula::call::TraceContext;
 use nebula::codec::{self, Format};
+use nebula::extend::NodeExt as _;
+use nebula::extend::directory::NodeStatus;
 use nebula::extend::jobs::JOB_HEADER;
+use nebula::extend::util::Discard as _;
 use nebula::extend::work::TRACEPARENT_HEADER;
 use nebula::extend::work::{WorkOutcome, WorkStart};
 use nebula::{CallError, Node};
-use nebula_util::discard::Discard as _;
 use tokio::time::Instant;
 use tracing::Instrument as _;
 
@@ -221,7 +222,7 @@ fn work_outcome(outcome: Outcome) -> WorkOutcome {
 /// Whether the call was lost because its provider was shutting down, rather than crashing.
 fn was_shut_down(node: &Node, error: &CallError<String>) -> bool {
     let provider = error.attempts().last().and_then(|attempt| attempt.node);
-    let record = provider.and_then(|id| node.mesh().record(&id));
+    let record = provider.and_then(|id| node.membership().record(&id));
     record.is_some_and(|record| record.status != NodeStatus::Serving)
 }
 

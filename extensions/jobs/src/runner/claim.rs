@@ -4,10 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use macula::trust::access::Permission;
 use nebula::Node;
+use nebula::extend::NodeExt as _;
 use nebula::extend::jobs::ConcurrencyLimits;
-use nebula_util::discard::Discard as _;
+use nebula::extend::util::Discard as _;
+use nebula::trust::access::Permission;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
@@ -68,7 +69,7 @@ impl Claimer {
             std::iter::from_fn(|| self.attempts.try_join_next()).for_each(resume_panic);
 
             let is_denied =
-                queue.node.mesh().authorize(queue.node.id(), Permission::RunJobs).is_err();
+                queue.node.access().authorize(queue.node.id(), Permission::RunJobs).is_err();
             if is_denied || queue.node.is_excluded() {
                 stop.run_until_cancelled(sleep(RETRY_DELAY)).await;
                 continue;

@@ -8,8 +8,8 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use macula::sync::Mutex;
-use nebula_util::discard::Discard as _;
+use nebula::extend::util::Discard as _;
+use nebula::extend::util::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 

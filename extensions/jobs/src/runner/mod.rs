@@ -20,8 +20,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use macula::sync::Mutex;
 use nebula::extend::NodeExt as _;
+use nebula::extend::util::Mutex;
 use nebula::plugin::{Host, Plugin};
 use nebula::pubsub::KeyedEvent;
 use nebula::{Children, Restart, plugin};
@@ -173,7 +173,7 @@ impl Runner {
                     break;
                 }
             },
-            Err(_) if node.mesh().is_draining() => {}
+            Err(_) if node.membership().is_leaving() => {}
             Err(error) => {
                 tracing::warn!(
                     target: "nebula_jobs::runner",

@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use nebula::extend::jobs::ConcurrencyLimits;
-use nebula_util::backoff::Backoff;
+use nebula::extend::util::backoff::Backoff;
 use tokio::time::Instant;
 
 use crate::policy::isolation;

@@ -2,19 +2,17 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
-use std::fmt;
-use std::sync::Arc;
 use std::time::Duration;
 
-use macula::trust::access::Permission;
 use nebula::call::Executed;
+use nebula::extend::NodeExt as _;
+use nebula::trust::access::Permission;
 use nebula::{CallError, Node};
 use tokio::time::{Instant, sleep};
 
 use crate::admin::status::{
     DiscoveredVoter, VoterState, VoterStatus, most_authoritative, summarize,
 };
-use crate::engine::VoterEngine;
 use crate::error::VoterError;
 use crate::membership::change::{IN_PROGRESS, UNRESPONSIVE};
 use crate::peers::directory::{announced_id, describe_voters, discovered_voters};
@@ -184,7 +182,7 @@ impl Voters {
             return Ok(());
         }
         let authorized =
-            self.node.mesh().authorize(voter.node, Permission::Administer(SERVICE, method));
+            self.node.access().authorize(voter.node, Permission::Administer(SERVICE, method));
         authorized.map_err(|denial| VoterError::NotChanged(denial.to_string()))
     }
 

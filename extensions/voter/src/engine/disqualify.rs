@@ -2,7 +2,7 @@
 
 use std::io;
 
-use macula::discard::Discard as _;
+use nebula::extend::util::Discard as _;
 
 use super::VoterEngine;
 use crate::disqualification::{Disqualification, KEY};

@@ -4,8 +4,6 @@
 //! asks the successor to start an election once that voter has the whole log. If the successor
 //! fails to take over, the leader [is a candidate again](VoterEngine::track_role).
 
-use std::time::Duration;
-
 use openraft::async_runtime::WatchReceiver as _;
 use tokio::time::timeout;
 

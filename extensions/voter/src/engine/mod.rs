@@ -11,10 +11,10 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use macula::discard::Discard as _;
-use macula::sync::Mutex;
 use nebula::Node;
 use nebula::extend::locks::{NotLeading, SessionId};
+use nebula::extend::util::Discard as _;
+use nebula::extend::util::Mutex;
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::{Config, ReadPolicy};
 use tokio::sync::{Notify, mpsc, oneshot, watch};

@@ -10,15 +10,15 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use macula::discard::Discard as _;
-use macula::sync::Mutex;
+use nebula::extend::util::Discard as _;
+use nebula::extend::util::Mutex;
 use openraft::async_runtime::WatchReceiver as _;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use crate::engine::VoterEngine;
 use crate::peers::directory::discovered_voters;
-use crate::peers::exchange::VoterExchangeClient;
+use crate::peers::exchange::{VoterExchangeClient, is_majority};
 use crate::raft::types::LogId;
 
 /// A follower considers the leader lost after this long without contact. `openraft` rejects other

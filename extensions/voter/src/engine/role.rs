@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use macula::discard::Discard as _;
 use nebula::extend::locks::EXPIRES_AFTER;
 use nebula::extend::locks::time_of_day;
+use nebula::extend::util::Discard as _;
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::{Instant as _, ServerState};
 use tokio::sync::oneshot;

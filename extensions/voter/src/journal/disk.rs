@@ -7,7 +7,7 @@ use std::io::{Read as _, Seek as _, SeekFrom, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use macula::disk;
+use nebula::extend::util::disk;
 
 /// How long to wait for the previous lock holder to close the file.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(3);

@@ -5,8 +5,8 @@ use std::io::{self, ErrorKind};
 use std::sync::Arc;
 use std::time::Duration;
 
-use macula::discard::Discard as _;
-use macula::sync::Mutex;
+use nebula::extend::util::Discard as _;
+use nebula::extend::util::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use nebula::diagnostics::IncidentKind;
+use nebula::extend::NodeExt as _;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
@@ -32,13 +33,13 @@ pub(crate) async fn monitor(engine: Arc<VoterEngine>, journal_path: Option<PathB
     let report = async {
         let mut last_available = Instant::now();
         loop {
-            let mesh = engine.node.mesh();
+            let incidents = engine.node.incidents();
             let unavailable_reason = engine.unavailable_reason.borrow().clone();
             match (engine.failure.get(), unavailable_reason) {
-                (Some(reason), _) => mesh.note_incident(IncidentKind::VoterStopped, "", reason),
+                (Some(reason), _) => incidents.note(IncidentKind::VoterStopped, "", reason),
                 (None, None) => last_available = Instant::now(),
                 (None, Some(_)) if last_available.elapsed() < STARTUP_GRACE_PERIOD => {}
-                (None, Some(reason)) => mesh.note_incident(IncidentKind::VoterWaits, "", &reason),
+                (None, Some(reason)) => incidents.note(IncidentKind::VoterWaits, "", &reason),
             }
             #[cfg(feature = "metrics")]
             set_gauges(&engine);

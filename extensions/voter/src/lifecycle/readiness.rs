@@ -11,7 +11,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use macula::sync::Mutex;
+use nebula::extend::NodeExt as _;
+use nebula::extend::util::Mutex;
 use nebula::plugin::{Host, Plugin};
 use nebula::{Node, Service, ServiceError, api, plugin, service};
 use tokio::time::{Instant, timeout};
@@ -114,8 +115,8 @@ impl ReadinessGate {
     /// Whether a voter has a Raft membership, or could have one without this node seeing it.
     async fn group_may_exist(&self) -> bool {
         let node = &self.engine.node;
-        let mesh = node.mesh();
-        let sees_cluster = mesh.is_synced(&mesh.view()) && !mesh.is_isolated();
+        let membership = node.membership();
+        let sees_cluster = membership.is_synced() && !membership.is_isolated();
         if !sees_cluster || self.engine.raft.is_initialized().await.unwrap_or(true) {
             return true;
         }

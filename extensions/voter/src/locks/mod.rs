@@ -5,14 +5,15 @@ mod grants;
 use std::sync::Arc;
 use std::time::Duration;
 
-use macula::sync::Mutex;
-use macula::trust::access::Permission;
 use nebula::Context;
+use nebula::extend::NodeExt as _;
 use nebula::extend::locks::time_of_day;
 use nebula::extend::locks::{
     Claim, ClaimState, HeldLockInfo, JobRun, LockHolder, LockVoters, MAX_COUNT, MAX_WAIT,
     NAME_HEADER, NotLeading, SINGLETON_HEADER, SessionId,
 };
+use nebula::extend::util::Mutex;
+use nebula::trust::access::Permission;
 use rand::seq::IteratorRandom as _;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -45,18 +46,18 @@ impl LockService {
     /// Checks that the caller may serve the service whose singleton or actors the lock guards.
     fn authorize(&self, cx: &Context, lock: &str) -> Result<(), NotLeading> {
         let Some(caller) = cx.caller() else { return Ok(()) };
-        let mesh = self.engine.node.mesh();
+        let access = self.engine.node.access();
         let is_singleton = cx.header(SINGLETON_HEADER).is_some()
             || self.service_locks.lock().is_singleton(lock, self.started.elapsed());
 
         // The grant comes first, because `guards_actors` searches the directory.
-        let lacks_grant = |service| !mesh.is_granted(caller.id, Permission::Serve(service));
+        let lacks_grant = |service| !access.is_granted(caller.id, Permission::Serve(service));
         let service = match service_of_shard(lock) {
             _ if is_singleton => lock,
-            Some(service) if lacks_grant(service) && mesh.guards_actors(service) => service,
+            Some(service) if lacks_grant(service) && access.guards_actors(service) => service,
             _ => return Ok(()),
         };
-        mesh.authorize(caller.id, Permission::Serve(service)).map_err(|denial| NotLeading {
+        access.authorize(caller.id, Permission::Serve(service)).map_err(|denial| NotLeading {
             leader: None,
             reason: denial.to_string(),
             is_denied: true,

@@ -4,13 +4,14 @@
 //! split brain with two independent Raft groups. If two groups form anyway, the younger group
 //! [yields](crate::membership::older_group).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use macula::discard::Discard as _;
 use nebula::Node;
+use nebula::extend::NodeExt as _;
+use nebula::extend::util::Discard as _;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::disqualification::Disqualification;
@@ -152,13 +153,13 @@ async fn initialize(
 
 /// Waits until the node has joined its cluster and has a complete membership view.
 async fn wait_until_joined(node: &Node) {
-    let mut joining = node.mesh().joining();
-    let mut views = node.mesh().watch_view();
+    let mut joining = node.membership().joining();
+    let mut views = node.membership().watch_view();
     joining
-        .wait_for(|joining| joining.joined && !node.mesh().is_standalone())
+        .wait_for(|joining| joining.joined && !node.membership().is_standalone())
         .await
         .discard("the node has stopped");
-    while !node.mesh().view().is_complete() && views.changed().await.is_ok() {}
+    while !node.membership().view().is_complete() && views.changed().await.is_ok() {}
 }
 
 /// The voters found under each node name. `None` stands for an unresponsive voter.

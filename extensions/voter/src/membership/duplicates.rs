@@ -2,20 +2,17 @@
 //! nodes run and can reach each other.
 
 use std::cmp::Reverse;
-use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use macula::discard::Discard as _;
-use macula::text::Safe;
+use nebula::extend::NodeExt as _;
+use nebula::extend::util::Discard as _;
 use nebula::nodes::ServiceInstance;
-use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 
 use crate::disqualification::Disqualification;
 use crate::engine::VoterEngine;
-use crate::journal::Change;
 use crate::journal::writer::JournalWriter;
 use crate::peers::directory::{announced_id, describe_voters};
 use crate::peers::exchange::{SERVICE, VoterInfo};
@@ -28,10 +25,8 @@ const QUERY_INTERVAL: Duration = Duration::from_secs(1);
 /// Lets the voter vote once no other node is known to use its id, and keeps checking.
 pub(crate) async fn watch_for_duplicates(engine: Arc<VoterEngine>, writer: JournalWriter) {
     let node = &engine.node;
-    let mut views = node.mesh().watch_view();
-    let synced = async {
-        while !node.mesh().is_synced(&node.mesh().view()) && views.changed().await.is_ok() {}
-    };
+    let mut views = node.membership().watch_view();
+    let synced = async { while !node.membership().is_synced() && views.changed().await.is_ok() {} };
     timeout(DIRECTORY_TIMEOUT, synced).await.discard("a node that is listed later is checked then");
 
     let id = engine.id;

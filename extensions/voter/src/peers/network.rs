@@ -4,17 +4,15 @@
 //! `RaftRequest` and calls `VoterExchange::send`. On that node, `VoterEngine::receive` passes the
 //! request to the local `openraft`, and encodes its `RaftAnswer`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use macula::discard::Discard as _;
-use macula::sync::Mutex;
+use nebula::Node;
+use nebula::extend::util::Discard as _;
+use nebula::extend::util::Mutex;
 use nebula::nodes::NodeId;
 use nebula::nodes::ServiceInstance;
-use nebula::{Node, api, service};
-use openraft::async_runtime::WatchReceiver as _;
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{Backoff, RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
@@ -23,7 +21,6 @@ use openraft::raft::{
 };
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
-use tokio::time::Instant;
 
 use super::directory::{announced_id, describe_voters, discovered_voters};
 use super::exchange::VoterExchangeClient;

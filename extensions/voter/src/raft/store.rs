@@ -12,7 +12,7 @@ use std::ops::RangeBounds;
 use std::sync::Arc;
 
 use futures_util::{Stream, TryStreamExt as _};
-use macula::sync::Mutex;
+use nebula::extend::util::Mutex;
 use openraft::storage::{EntryResponder, IOFlushed, RaftLogStorage, RaftStateMachine};
 use openraft::{EntryPayload, LogState, OptionalSend, RaftLogReader, RaftSnapshotBuilder};
 use serde::Serialize;
@@ -24,7 +24,7 @@ use self::format::{StoredEntry, StoredLogId, StoredSnapshot, StoredVote};
 use crate::disqualification;
 use crate::disqualification::Disqualification;
 use crate::journal::disk::JournalDisk;
-use crate::journal::writer::{JournalWriter, WriteBacklog};
+use crate::journal::writer::JournalWriter;
 use crate::journal::{Change, Journal};
 use crate::raft::types::{
     Entry, LogId, LoggedMembership, Snapshot, SnapshotMeta, Vote, VoterTypes, commands,

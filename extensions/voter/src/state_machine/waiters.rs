@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use macula::sync::Mutex;
 use nebula::extend::locks::Claim;
+use nebula::extend::util::Mutex;
 use tokio::sync::oneshot;
 
 use super::table::ChangedLock;

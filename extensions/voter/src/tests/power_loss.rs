@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use macula::sync::Mutex;
+use nebula::extend::util::Mutex;
 use nebula::testing::{self, Cluster, TestNode};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};

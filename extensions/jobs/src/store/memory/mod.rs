@@ -7,6 +7,6 @@ pub(crate) mod table;
 
 use std::sync::Arc;
 
-use macula::sync::Mutex;
+use nebula::extend::util::Mutex;
 
 pub(crate) type SharedTable = Arc<Mutex<table::Table>>;

@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
-use macula::sync::Mutex;
 use nebula::Node;
-use nebula_util::discard::Discard as _;
+use nebula::extend::util::Discard as _;
+use nebula::extend::util::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
 use tokio_postgres::error::SqlState;

@@ -15,8 +15,8 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use macula::sync::Mutex;
-use nebula_util::backoff::{Backoff, jitter};
+use nebula::extend::util::Mutex;
+use nebula::extend::util::backoff::{Backoff, jitter};
 use tokio::time::{sleep, timeout};
 use tokio_postgres::error::SqlState;
 use tokio_postgres::types::Type;

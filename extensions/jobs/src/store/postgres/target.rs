@@ -76,7 +76,7 @@ impl Target {
     /// As in libpq, a file that cannot be read is skipped, because the server may need no password.
     pub(super) fn password_from_file(&self) -> Option<String> {
         let bytes = std::fs::read(self.password_file.as_ref()?).ok()?;
-        let text = macula::text::decode(&bytes).ok()?;
+        let text = nebula::extend::util::text::decode(&bytes).ok()?;
         let user = self.config.get_user().unwrap_or_default();
         let database = self.config.get_dbname().unwrap_or(user);
 

@@ -18,7 +18,7 @@ use super::ssl_params::{Roots, TlsSettings};
 
 pub(super) fn connector(settings: &TlsSettings) -> Result<MakeRustlsConnect, String> {
     let provider = CryptoProvider::get_default().cloned();
-    let provider = provider.unwrap_or_else(macula::identity::crypto_provider);
+    let provider = provider.unwrap_or_else(nebula::extend::settings::crypto_provider);
     let chain = settings.roots.as_ref().map(|roots| chain_verifier(roots, settings, &provider));
     let verifier = Verifier {
         chain: chain.transpose()?,
@@ -56,7 +56,8 @@ fn read<T: PemObject>(parameter: &str, path: &Path) -> Result<Vec<T>, String> {
     let read_error =
         |reason: String| format!("cannot read `{parameter}` {}: {reason}", path.display());
     let bytes = std::fs::read(path).map_err(|error| read_error(error.to_string()))?;
-    let text = macula::text::decode(&bytes).map_err(|error| read_error(error.to_string()))?;
+    let text = nebula::extend::util::text::decode(&bytes)
+        .map_err(|error| read_error(error.to_string()))?;
     match T::pem_slice_iter(text.as_bytes()).collect::<Result<Vec<T>, _>>() {
         Ok(items) if items.is_empty() => Err(read_error("expected an unencrypted PEM file".into())),
         items => items.map_err(|error| read_error(error.to_string())),
