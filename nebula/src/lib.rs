@@ -64,7 +64,7 @@
 //! | change the settings of a running service | [`config`] | [Service settings](guide::configuration#service-settings) |
 //! | test without a network | `testing`, with the feature of that name | [Testing](guide::testing) |
 //! | run on several machines | [`NodeBuilder`], [`Node::run_until_signal`] | [Deployment](guide::deployment) |
-//! | see what the cluster does | [`ClusterHandle`], [`diagnostics`] | [Monitoring](guide::monitoring) |
+//! | see what the cluster does | [`Node::nodes`], [`Node::events`], [`Node::cluster`] | [Monitoring](guide::monitoring) |
 //! | offer services over HTTP | the crate `nebula-gateway` | [Gateway](guide::gateway) |
 //! | call services of other clusters | the crate `nebula-federation` | [Bridges](guide::bridges) |
 //!
@@ -97,7 +97,7 @@ mod bootstrap;
 pub mod call;
 mod cluster;
 mod contract;
-pub mod diagnostics;
+mod diagnostics;
 mod node;
 mod observe;
 mod serve;

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use nebula::diagnostics::{IncidentCause, IncidentKind};
+use nebula::extend::diagnostics::{IncidentCause, IncidentKind};
 use nebula::extend::NodeExt as _;
 use nebula::extend::bridging::BRIDGE_METHOD;
 use nebula::extend::bridging::Endpoint;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use nebula::Node;
-use nebula::diagnostics::{IncidentCause, IncidentKind};
+use nebula::extend::diagnostics::{IncidentCause, IncidentKind};
 use nebula::extend::NodeExt as _;
 use nebula::extend::bridging::Gate;
 use nebula::extend::bridging::{BRIDGE_METHOD, CLUSTERS_METADATA, method_id};

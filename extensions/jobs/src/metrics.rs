@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use nebula::Node;
-use nebula::diagnostics::WorkKind;
+use nebula::extend::diagnostics::WorkKind;
 use nebula::extend::work::{self, WorkMeter};
 
 use crate::admin::{JobCount, JobState};

@@ -25,10 +25,9 @@ pub use crate::cluster::gauge::{Gauge, GaugeError};
 pub use crate::cluster::logic::gauges::GaugeValues;
 pub use crate::cluster::routing::{Routing, ShareError};
 pub use crate::cluster::{
-    BadVersion, Coloured, IntoSelector, NodeFacts, NodeInfo, NodeName, NodeState, Nodes, NodesIter,
-    Route, RouteCell, RouteMethod, RouteNode, RouteOrder, Routes, RoutesWatch, Runtime,
-    SelectorFault, SelectorParseError, Tag, TopologyConflict, TopologyError, TopologyHash,
-    UnknownInSelector, VersionRequirement, node, parse, tag,
+    BadVersion, IntoSelector, NodeFacts, NodeInfo, NodeName, Nodes, NodesIter, Runtime,
+    SelectorFault, SelectorParseError, Tag, TopologyError, TopologyHash, UnknownInSelector,
+    VersionRequirement, node, parse, tag,
 };
 pub use crate::contract::info::description::{
     ArgumentDescription, MethodDescription, ServiceDescription,

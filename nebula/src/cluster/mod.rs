@@ -30,6 +30,3 @@ pub use logic::snapshot::{NodeFacts, NodeInfo, Nodes, NodesIter};
 pub use logic::topology::{Topology, TopologyHash};
 pub(crate) use logic::version::is_version;
 pub use logic::version::{BadVersion, VersionRequirement};
-pub use routes::{
-    Coloured, NodeState, Route, RouteCell, RouteMethod, RouteNode, RouteOrder, Routes, RoutesWatch,
-};

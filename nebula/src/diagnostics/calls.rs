@@ -12,6 +12,7 @@ use crate::call::options::Options;
 use crate::call::plan::spec::CallSpec;
 use crate::call::plan::state::ClientState;
 use crate::cluster::Selector;
+use crate::contract::info::is_internal_service;
 use crate::node::Node;
 use crate::node::report::MethodReport;
 use crate::observe::calls::report::OutgoingCalls;
@@ -48,7 +49,7 @@ pub(super) fn served_calls(node: &Node) -> (Duration, Vec<MethodReport>) {
 fn running_calls(node: &Node) -> BTreeMap<(String, String), RunningSummary> {
     let mut methods = BTreeMap::new();
     let services = node.calling_node().slots.all().into_iter();
-    for served in services.filter(|it| !super::is_internal_service(it.info().service_name())) {
+    for served in services.filter(|it| !is_internal_service(it.info().service_name())) {
         for info in served.info().methods() {
             let Some(meter) = served.activity().get(info.position()) else { continue };
             let mut summary = meter.running(Instant::now());

@@ -27,6 +27,7 @@ pub(crate) trait NodeDiagnostics {
     /// Streams the events of this name that the node publishes from now on, filtered by a key
     /// pattern. With `replays_retained`, it starts with the last event of each key that is retained.
     // Each reader holds a permit while it reads. The remaining permits are for reports.
+    #[cfg(feature = "events")]
     #[api(timeout = "5s", max_concurrent = 48)]
     async fn events(
         &self,
@@ -61,7 +62,7 @@ pub(crate) trait NodeDiagnostics {
     async fn resume(&self) -> Vec<String>;
 
     /// Returns the JSON schema of this event type as a string, if the node knows the type.
-    #[cfg(feature = "json")]
+    #[cfg(all(feature = "events", feature = "json"))]
     #[api(idempotent, timeout = "5s", max_concurrent = 4)]
     async fn event_schema(&self, name: String) -> Option<String>;
 
@@ -85,6 +86,7 @@ pub(crate) trait NodeDiagnostics {
 
     /// Returns the certificates of attached leaves that have this name or key, with their holders,
     /// and one whose prefix covers the name.
+    #[cfg(feature = "fleets")]
     #[api(idempotent, timeout = "5s", max_concurrent = 4)]
     async fn leaf_certificates(&self, name: String) -> Vec<(Certificate, Vec<NodeId>)>;
 

@@ -2,8 +2,8 @@
 
 use crate::call::plan::roster::settled_roster;
 use crate::cluster::Selector;
-pub use crate::cluster::logic::roster::MemberState;
-use crate::node::cluster::ClusterHandle;
+use crate::cluster::logic::roster::MemberState;
+use crate::node::Node;
 
 /// The members of a service, as a multicast call counts them.
 ///
@@ -47,25 +47,23 @@ impl ServiceRoster {
     }
 }
 
-impl ClusterHandle<'_> {
-    /// Returns the matching members of a service, after waiting briefly for what this node lacks.
-    ///
-    /// This method is cancel safe.
-    pub(crate) async fn roster(self, service: &str, selector: &Selector) -> ServiceRoster {
-        let roster = settled_roster(self.0.calling_node(), service, selector);
-        let roster = self.0.run_in_runtime(Box::pin(roster)).await;
-        let members = roster.nodes.members.iter();
-        ServiceRoster {
-            service: service.to_owned(),
-            members: members.map(|node| (node.name.clone(), node.state, node.replicas)).collect(),
-            total: roster.nodes.total,
-            has_topology: roster.topology.is_some(),
-            voters: roster.nodes.voters.iter().map(|node| node.name.to_string()).collect(),
-            vacancies: roster.absences.vacancies,
-            unnamed: roster.nodes.unnamed,
-            groups: roster.nodes.groups.clone(),
-            absences: (!roster.absences.is_empty()).then(|| roster.absences.to_string()),
-            resyncs: roster.nodes.witnessed.is_some(),
-        }
+/// Returns the matching members of a service, after waiting briefly for what the node lacks.
+///
+/// This function is cancel safe.
+pub async fn roster(node: &Node, service: &str, selector: &Selector) -> ServiceRoster {
+    let roster = settled_roster(node.calling_node(), service, selector);
+    let roster = node.run_in_runtime(Box::pin(roster)).await;
+    let members = roster.nodes.members.iter();
+    ServiceRoster {
+        service: service.to_owned(),
+        members: members.map(|node| (node.name.clone(), node.state, node.replicas)).collect(),
+        total: roster.nodes.total,
+        has_topology: roster.topology.is_some(),
+        voters: roster.nodes.voters.iter().map(|node| node.name.to_string()).collect(),
+        vacancies: roster.absences.vacancies,
+        unnamed: roster.nodes.unnamed,
+        groups: roster.nodes.groups.clone(),
+        absences: (!roster.absences.is_empty()).then(|| roster.absences.to_string()),
+        resyncs: roster.nodes.witnessed.is_some(),
     }
 }

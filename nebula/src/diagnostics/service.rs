@@ -47,13 +47,6 @@ impl DiagnosticsService {
     fn node(&self) -> Option<Node> {
         self.0.get()?()
     }
-
-    /// Streams the wanted events that this node publishes. The stream ends immediately on a node
-    /// without events.
-    fn tap(&self, wanted: &WantedEvents) -> impl Stream<Item = TimedEvent> + use<> {
-        let tap = |node: Node| node.features().find_map(|feature| feature.tap(&node, wanted));
-        stream::iter(self.node().and_then(tap)).flatten()
-    }
 }
 
 impl NodeDiagnostics for DiagnosticsService {
@@ -62,13 +55,16 @@ impl NodeDiagnostics for DiagnosticsService {
         self.node().map_or_else(NodeReport::empty, |node| redacted(report(&node), &node, cx))
     }
 
+    #[cfg(feature = "events")]
     async fn events(
         &self,
         name: String,
         key: Option<String>,
         replays_retained: bool,
     ) -> impl Stream<Item = TimedEvent> {
-        self.tap(&WantedEvents { name, key, replays_retained })
+        let wanted = WantedEvents { name, key, replays_retained };
+        let tap = |node: Node| node.features().find_map(|feature| feature.tap(&node, &wanted));
+        stream::iter(self.node().and_then(tap)).flatten()
     }
 
     async fn report_of(&self, cx: &Context, target: NodeId) -> Option<NodeReport> {
@@ -94,6 +90,7 @@ impl NodeDiagnostics for DiagnosticsService {
         self.node().map(|node| node.live().all_departures()).unwrap_or_default()
     }
 
+    #[cfg(feature = "fleets")]
     async fn leaf_certificates(&self, name: String) -> Vec<(Certificate, Vec<NodeId>)> {
         let Some(node) = self.node() else { return Vec::new() };
         node.features().find_map(|feature| feature.certificates(&node, &name)).unwrap_or_default()
@@ -117,7 +114,7 @@ impl NodeDiagnostics for DiagnosticsService {
         resume(&node).await
     }
 
-    #[cfg(feature = "json")]
+    #[cfg(all(feature = "events", feature = "json"))]
     async fn event_schema(&self, name: String) -> Option<String> {
         let node = self.node()?;
         let schema = node.features().find_map(|feature| feature.schema(&node, &name))?;

@@ -32,46 +32,33 @@ pub struct NodeReport {
     /// The event types that the node has published.
     pub events: Vec<PublishedEvents>,
     /// Problems that need fixing, such as a full disk.
-    #[serde(default)]
     pub problems: Vec<String>,
     /// Service names for which another node's contract differs from this node's: at most 64.
-    #[serde(default)]
     pub contract_conflicts: Vec<ContractConflict>,
     /// Incidents on the node in the last day, newest first. Membership changes are in the [cluster
     /// history](crate::nodes::ClusterHandle::history) instead.
-    #[serde(default)]
     pub incidents: Vec<Incident>,
     /// The services that the node exposes to other nodes, including those that currently accept no
     /// calls.
-    #[serde(default)]
     pub services: Vec<ServiceReport>,
     /// The name of the node that forwarded the report, if the caller cannot reach the reporting
     /// node.
-    #[serde(default)]
     pub through: Option<String>,
     /// The node's own calls: up to 512 entries, failing ones first, then the busiest.
-    #[serde(default)]
     pub outgoing: Vec<OutgoingCalls>,
     /// The window that the counts in `outgoing` cover: up to a minute.
-    #[serde(default)]
     pub outgoing_window: Duration,
     /// The live members that are unresponsive to this node, or that it fails to dial.
-    #[serde(default)]
     pub unreachable: Vec<NodeId>,
     /// What the node proves and accepts at admission.
-    #[serde(default)]
     pub trust: Option<TrustStatus>,
     /// `None` unless the node is a hub.
-    #[serde(default)]
     pub hub: Option<HubReport>,
     /// The work of the last ten minutes: up to 512 entries, unhealthy ones first, then the busiest.
-    #[serde(default)]
     pub work: Vec<WorkReport>,
     /// The number of entries that did not fit into `work`.
-    #[serde(default)]
     pub omitted_work: usize,
     /// Up to 64 quorums, those with the least tolerance first.
-    #[serde(default)]
     pub quorums: Vec<QuorumReport>,
 }
 
@@ -149,10 +136,8 @@ pub struct ServiceReport {
     /// Queue capacity for calls of those methods.
     pub queue: u32,
     /// For a keyed service, its actors, including the ten busiest.
-    #[serde(default)]
     pub objects: Option<ObjectsReport>,
     /// The selector in the contract of each method that has one.
-    #[serde(default)]
     pub selectors: BTreeMap<String, String>,
 }
 
@@ -170,23 +155,18 @@ pub struct MethodReport {
     pub failed: u64,
     /// The subset of `failed` that was rejected before reaching any plugin, for example by load
     /// shedding.
-    #[serde(default)]
     pub refused: u64,
     /// Median latency.
     pub p50: Duration,
     /// 99th percentile latency.
     pub p99: Duration,
     /// The subset of `calls` in which the method returned `Err`.
-    #[serde(default)]
     pub errors: u64,
     /// The calls that are running now.
-    #[serde(default)]
     pub running: u32,
     /// The subset of `running` that has run for at least 10 s. 0 for a method with streams.
-    #[serde(default)]
     pub long_running: u32,
     /// The age of the oldest running call.
-    #[serde(default)]
     pub oldest: Duration,
 }
 

@@ -5,27 +5,21 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
 
-use futures_util::stream::{self, Stream};
-use tokio::time::{MissedTickBehavior, interval};
-
+use crate::cluster::Topology;
+use crate::cluster::routes::Routes;
 use crate::cluster::routes::build::{self, KnownMethod, LiveNode, LiveRoutesInput};
 use crate::cluster::topology_cell::{
     DeclaredTopology, UncountedVotesWarning, check, warn_of_unsafe_change,
 };
-use crate::cluster::{RouteMethod, Routes, RoutesWatch, Topology};
 use crate::contract::error::Result;
 use crate::contract::info::{DIAGNOSTICS_SERVICE, MethodInfo, ServiceInfo};
 use crate::node::Node;
 use crate::node::cluster::ClusterHandle;
 
-/// How often a watched map is refreshed without a cluster change, because a node that becomes
-/// unresponsive is not reported as a change.
-const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
-
 impl ClusterHandle<'_> {
-    /// The current routing map of this node: which node serves which method. Nothing is sent.
+    /// The current routing map of this node: which node serves which method. Nothing is sent. Like
+    /// its result, this method belongs to [`extend`](crate::extend::diagnostics).
     ///
     /// For a method that this node serves or has a client for, the map also shows missing
     /// instances, provided that there is a topology and the method has a selector (`on = "…"`). For
@@ -46,78 +40,20 @@ impl ClusterHandle<'_> {
             None => Default::default(),
         };
 
-        let routes = build::live(&LiveRoutesInput {
+        build::live(&LiveRoutesInput {
             node: self.0.name(),
             local_id: self.0.id(),
+            is_hidden: mesh.is_hidden(),
             joined: mesh.has_joined() && !mesh.is_standalone(),
-            topology: topology.as_ref().map(|topology| -> &Topology { topology }),
+            topology: topology.as_deref(),
             methods: methods(self.0)
                 .map(|(service, method)| known_method(service, method))
                 .collect(),
             local_methods: local_methods(self.0),
             nodes: members.collect(),
             previously_served,
-        });
-
-        if mesh.is_hidden() { build::without_hidden_node(routes, self.0.name()) } else { routes }
+        })
     }
-
-    /// The expected routing map: each method that this node serves or has a client for is placed on
-    /// the topology's nodes that match its selector, whether or not they are live. Without a
-    /// topology, the map has no nodes.
-    pub fn configured_routes(self) -> Routes {
-        let methods = methods(self.0).filter(|(service, _)| service.is_global());
-        let methods = methods.map(|(service, method)| {
-            let route = RouteMethod::new(service.service_name(), method.method_name());
-            match service.default_selector(method) {
-                Some(selector) => route.on(selector),
-                None => route,
-            }
-        });
-
-        let topology = self.0.topology();
-        let empty = Topology::new();
-        let topology: &Topology = match &topology {
-            Some(topology) => topology,
-            None => &empty,
-        };
-        build::configured(Some(self.0.name()), topology, methods.collect())
-    }
-
-    /// Watches the routing map. A new map is available within a second of any change, usually
-    /// immediately. The watch ends when the node has stopped. Must be called inside a tokio
-    /// runtime.
-    pub fn watch_routes(self) -> RoutesWatch {
-        RoutesWatch::new(route_updates(self.0.clone()))
-    }
-}
-
-/// Yields the current map, and then each map that differs from the last, until the node stops.
-fn route_updates(node: Node) -> impl Stream<Item = Routes> + Send {
-    let changes = (node.mesh().watch_view(), node.mesh().joining());
-    let mut ticks = interval(REFRESH_INTERVAL);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-
-    let initial = (node, changes, ticks, None::<Routes>);
-    stream::unfold(initial, |(node, mut changes, mut ticks, last)| async move {
-        loop {
-            let stopped = node.has_stopped();
-            let current = node.cluster().routes();
-            if last.as_ref() != Some(&current) {
-                return Some((current.clone(), (node, changes, ticks, Some(current))));
-            }
-            if stopped {
-                return None;
-            }
-
-            let (view, joining) = &mut changes;
-            tokio::select! {
-                _ = view.changed() => {}
-                _ = joining.changed() => {}
-                _ = ticks.tick() => {}
-            }
-        }
-    })
 }
 
 /// The methods whose attributes are known on this node.

@@ -4,7 +4,7 @@ use std::future::pending;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use nebula::diagnostics::{FailureCause, MethodReport, NodeReport, OutgoingCalls};
+use nebula::extend::diagnostics::{FailureCause, MethodReport, NodeReport, OutgoingCalls};
 use nebula::prelude::*;
 use nebula::testing::{Cluster, ms};
 use tokio::time::{sleep, timeout};

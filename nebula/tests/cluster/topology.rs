@@ -7,7 +7,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use macula::MemoryNetwork;
-use nebula::nodes::{TopologyConflict, TopologyHash};
+use nebula::extend::diagnostics::TopologyConflict;
+use nebula::nodes::TopologyHash;
 use nebula::prelude::*;
 use nebula::{NodeBuilder, Topology};
 use tokio::time::{sleep, timeout};

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::future::pending;
 
 use nebula::Node;
-use nebula::diagnostics::IncidentKind;
+use nebula::extend::diagnostics::IncidentKind;
 use nebula::pubsub::PublishError;
 use nebula::testing::{Cluster, TestNode};
 use tokio::sync::mpsc;

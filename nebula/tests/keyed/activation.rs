@@ -4,7 +4,7 @@ use std::assert_matches;
 
 use futures_util::future::join_all;
 use nebula::call::Executed;
-use nebula::diagnostics::{IncidentCause, IncidentKind};
+use nebula::extend::diagnostics::{IncidentCause, IncidentKind};
 use nebula::keyed::Key;
 use nebula::testing::ms;
 use nebula::{CallError, Service, Status};

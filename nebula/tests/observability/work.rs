@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use nebula::call::TraceContext;
-use nebula::diagnostics::{WorkCondition, WorkReport};
 use nebula::event;
+use nebula::extend::diagnostics::{WorkCondition, WorkReport};
 use nebula::prelude::*;
 use nebula::stream::{self, StreamExt as _};
 use nebula::testing::Cluster;

@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures_util::{StreamExt as _, stream};
 use nebula::Service;
 use nebula::call::StoredCall;
-use nebula::diagnostics::IncidentKind;
+use nebula::extend::diagnostics::IncidentKind;
 use nebula::prelude::*;
 use nebula::testing::{assert_contract, assert_event_contract, run};
 use serde::{Deserialize, Serialize};

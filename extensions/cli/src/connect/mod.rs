@@ -9,7 +9,7 @@ mod target;
 use std::net::{Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
-use nebula::diagnostics::IncidentKind;
+use nebula::extend::diagnostics::IncidentKind;
 use nebula::extend::NodeExt as _;
 use nebula::extend::settings::{CookieError, local_realms};
 use nebula::extend::util::Discard as _;

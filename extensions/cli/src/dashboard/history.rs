@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use futures_util::{StreamExt as _, stream};
 use nebula::Node;
-use nebula::diagnostics::PastFigures;
+use nebula::extend::diagnostics::PastFigures;
 use nebula::nodes::NodeId;
 use serde_json::{Value, json};
 use tokio::sync::Mutex;

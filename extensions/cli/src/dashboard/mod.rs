@@ -22,7 +22,7 @@ use axum::routing::get;
 use axum::{Json, Router};
 use futures_util::{Stream, stream};
 use nebula::Node;
-use nebula::diagnostics::Departure;
+use nebula::extend::diagnostics::Departure;
 use nebula::nodes::NodeId;
 use serde_json::{Value, json};
 use tokio::sync::watch;

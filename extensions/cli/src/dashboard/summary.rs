@@ -5,7 +5,7 @@ use std::panic::resume_unwind;
 use std::time::Duration;
 
 use nebula::Node;
-use nebula::diagnostics::ClusterHistory;
+use nebula::extend::diagnostics::ClusterHistory;
 use nebula::nodes::NodeId;
 use serde_json::{Value, json};
 use tokio::task::JoinHandle;

@@ -12,7 +12,7 @@ use std::time::SystemTime;
 
 use nebula::Node;
 use nebula::call::TraceContext;
-use nebula::diagnostics::{FailureCause, WorkKind};
+use nebula::extend::diagnostics::{FailureCause, WorkKind};
 use serde::Serialize;
 use serde_json::{Value, json};
 

@@ -13,7 +13,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use nebula::diagnostics::WorkKind;
+use nebula::extend::diagnostics::WorkKind;
 
 use super::subject::{Layer, Subject, Trouble, UnhealthyWork, service_of};
 use crate::rows::{ServiceCause, edges};

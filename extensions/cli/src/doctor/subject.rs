@@ -1,6 +1,6 @@
 //! What a finding is about. Root cause analysis relates findings by their subjects.
 
-use nebula::diagnostics::{FailureCause, WorkKind};
+use nebula::extend::diagnostics::{FailureCause, WorkKind};
 
 /// What a finding is about.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]

@@ -1,6 +1,6 @@
 use std::time::{Duration, SystemTime};
 
-use nebula::diagnostics::{ClusterHistory, Departure};
+use nebula::extend::diagnostics::{ClusterHistory, Departure};
 use nebula_voter::VoterState;
 use serde_json::{Value, json};
 
@@ -225,7 +225,7 @@ fn lost_node_that_a_roster_counts_is_not_called_replaced() {
     let mut snapshot = snapshot(json!({}), vec![departure("c", json!({ "replaced_by": "b" }))]);
     let mut roster = nebula::extend::inspect::ServiceRoster::default();
     roster.service = "Users".into();
-    roster.members.push(("c".into(), nebula::diagnostics::MemberState::Lost, 0));
+    roster.members.push(("c".into(), nebula::extend::diagnostics::MemberState::Lost, 0));
     snapshot.rosters.push(roster);
     assert_found(&snapshot, &["! lost: c (still counts as a member of Users) stopped responding"]);
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use nebula::diagnostics::{FailureCause, OutgoingCalls, Symptom, WorkKind};
+use nebula::extend::diagnostics::{FailureCause, OutgoingCalls, Symptom, WorkKind};
 use serde::Serialize;
 
 use super::{FailingWork, NamedReport, micros};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use nebula::diagnostics::{FailureCause, Symptom, WorkCondition, WorkKind, WorkReport};
+use nebula::extend::diagnostics::{FailureCause, Symptom, WorkCondition, WorkKind, WorkReport};
 
 use super::{ClusterWork, Edge, NamedReport, cluster_work, edges};
 

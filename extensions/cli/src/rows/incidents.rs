@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use nebula::diagnostics::{ClusterHistory, Incident, IncidentCause, IncidentKind};
+use nebula::extend::diagnostics::{ClusterHistory, Incident, IncidentCause, IncidentKind};
 use serde::Serialize;
 
 use super::{NamedReport, millis};

@@ -33,7 +33,7 @@ pub(crate) use self::work::{ClusterWork, WorkRow, cluster_work, work_rows};
 pub(crate) use self::nodes::{ClusterRole, NodeMetrics};
 
 /// A node's name and report.
-pub(crate) type NamedReport<'r> = (&'r str, &'r nebula::diagnostics::NodeReport);
+pub(crate) type NamedReport<'r> = (&'r str, &'r nebula::extend::diagnostics::NodeReport);
 
 fn millis(time: std::time::Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use nebula::Node;
-use nebula::diagnostics::{Departure, is_internal_service};
+use nebula::extend::diagnostics::{Departure, is_internal_service};
 use nebula::extend::util::Discard as _;
 use nebula::nodes::NodeInfo;
 use serde::Serialize;

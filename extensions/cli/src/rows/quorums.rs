@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use nebula::diagnostics::QuorumReport;
+use nebula::extend::diagnostics::QuorumReport;
 use serde::Serialize;
 
 use super::NamedReport;

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::SystemTime;
 
-use nebula::diagnostics::{WorkKind, WorkSample, WorkSamples};
+use nebula::extend::diagnostics::{WorkKind, WorkSample, WorkSamples};
 use serde::Serialize;
 
 use super::{micros, millis};

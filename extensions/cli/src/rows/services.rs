@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use nebula::Node;
-use nebula::diagnostics::{Departure, IncidentKind, ServiceReport, WorkKind, is_internal_service};
+use nebula::extend::diagnostics::{
+    Departure, IncidentKind, ServiceReport, WorkKind, is_internal_service,
+};
 use serde::Serialize;
 
 use super::{ClusterWork, FailingWork, NamedReport, QuorumRow, cluster_work, edges, quorum_rows};

@@ -9,7 +9,7 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use nebula::diagnostics::{FailureCause, WorkCondition, WorkCounts, WorkKind, WorkReport};
+use nebula::extend::diagnostics::{FailureCause, WorkCondition, WorkCounts, WorkKind, WorkReport};
 use serde::Serialize;
 
 use super::{NamedReport, edges, micros, millis};

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use nebula::diagnostics::Departure;
+use nebula::extend::diagnostics::Departure;
 use nebula::extend::bridging::any_cluster;
 use nebula::extend::directory::HUB;
 use nebula::nodes::{LeafInfo, Leaves};

@@ -18,7 +18,7 @@ use std::time::{Duration, SystemTime};
 use futures_util::{StreamExt as _, stream};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use nebula::Node;
-use nebula::diagnostics::{Departure, NodeReport};
+use nebula::extend::diagnostics::{Departure, NodeReport};
 use nebula::extend::NodeExt as _;
 use nebula::extend::util::Discard as _;
 use nebula::lock::HeldLock;
@@ -222,7 +222,7 @@ pub(crate) const REPORTS_TIMEOUT: Duration = Duration::from_secs(3);
 pub(crate) mod samples {
     use std::time::{Duration, SystemTime};
 
-    use nebula::diagnostics::{Departure, NodeReport};
+    use nebula::extend::diagnostics::{Departure, NodeReport};
     use nebula::nodes::NodeId;
     use serde_json::{Value, json};
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use futures_util::future::join_all;
-use nebula::diagnostics::is_internal_service;
+use nebula::extend::diagnostics::is_internal_service;
 use nebula::extend::inspect::{self, ServiceRoster, machine_with_majority};
 use nebula::{Node, Selector};
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use futures_util::{StreamExt as _, stream};
 use nebula::Node;
-use nebula::diagnostics::WorkSamples;
+use nebula::extend::diagnostics::WorkSamples;
 use nebula::nodes::NodeInfo;
 
 use super::MAX_CONCURRENT_QUERIES;

@@ -7,7 +7,7 @@ use axum::Router;
 use axum::middleware::{from_fn, from_fn_with_state};
 use axum::routing::{MethodRouter, get, post};
 use nebula::Status;
-use nebula::diagnostics::WorkKind;
+use nebula::extend::diagnostics::WorkKind;
 use nebula::extend::work::meter;
 
 use super::Gateway;

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use nebula::diagnostics::IncidentKind;
+use nebula::extend::diagnostics::IncidentKind;
 use nebula::extend::NodeExt as _;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};

@@ -11,18 +11,12 @@ use crate::call::error::CallError;
 use crate::cluster::Selector;
 #[cfg(feature = "json")]
 use crate::contract::info::description::ServiceDescription;
+use crate::diagnostics::contract::NodeDiagnosticsClient;
 pub use crate::diagnostics::quorums::machine_with_majority;
-pub use crate::diagnostics::roster::ServiceRoster;
+pub use crate::diagnostics::roster::{ServiceRoster, roster};
 #[cfg(all(feature = "fleets", feature = "json"))]
 pub use crate::fleets::leaf_targets::LeafTargets;
 use crate::node::Node;
-
-/// Returns the matching members of a service, after waiting briefly for what the node lacks.
-///
-/// This function is cancel safe.
-pub async fn roster(node: &Node, service: &str, selector: &Selector) -> ServiceRoster {
-    node.cluster().roster(service, selector).await
-}
 
 /// Asks another hub for the certificates of its leaves that have this name or key, with their
 /// holders, and for one whose prefix covers the name.
@@ -32,12 +26,13 @@ pub async fn roster(node: &Node, service: &str, selector: &Selector) -> ServiceR
 /// # Errors
 ///
 /// Returns the usual call errors.
+#[cfg(feature = "fleets")]
 pub async fn leaf_certificates(
     node: &Node,
     hub: NodeId,
     name: &str,
 ) -> Result<Vec<(Certificate, Vec<NodeId>)>, CallError> {
-    node.cluster().leaf_certificates(hub, name).await
+    NodeDiagnosticsClient::new(node).leaf_certificates(name.to_owned()).to(hub).no_wait().await
 }
 
 /// The selector that was set on a call.

@@ -31,6 +31,7 @@
 mod access;
 #[cfg(feature = "bridges")]
 pub mod bridging;
+pub mod diagnostics;
 pub mod directory;
 #[cfg(feature = "events")]
 pub mod events;

@@ -46,7 +46,7 @@ use crate::contract::error::{Error, Result};
 use crate::contract::info::ServiceInfo;
 use crate::contract::info::by_name::ContractRegistry;
 use crate::diagnostics::monitor::{MonitoredParts, NodeMonitor};
-use crate::diagnostics::{DiagnosticsService, NodeCell};
+use crate::diagnostics::service::{DiagnosticsService, NodeCell};
 use crate::node::feature::Setup;
 use crate::node::history::NodeHistory;
 use crate::node::signals::ReceivedSignals;

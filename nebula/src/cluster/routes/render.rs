@@ -2,26 +2,20 @@
 
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
-use std::collections::BTreeSet;
 use std::fmt;
 
 use macula::text::Safe;
 
-use super::{NodeState, Route, RouteCell, RouteNode, Routes, RoutesSource};
-
-/// A [`Routes`] map whose `Display` uses the colours of an ANSI terminal.
-#[derive(Clone, Copy, Debug)]
-pub struct Coloured<'a>(pub(super) &'a Routes);
+use super::{NodeState, Route, RouteCell, RouteNode, Routes};
+use crate::cluster::short_name;
 
 impl fmt::Display for Routes {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        RoutesRenderer::new(self, false).draw(f)
-    }
-}
-
-impl fmt::Display for Coloured<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        RoutesRenderer::new(self.0, true).draw(f)
+        let cells =
+            |column: usize| self.methods.iter().filter_map(move |route| route.cells.get(column));
+        let is_unused = |column| cells(column).all(|cell| *cell == RouteCell::NotServed);
+        let unused = (0..self.nodes.len()).map(is_unused).collect();
+        RoutesRenderer { map: self, coloured: f.alternate(), unused }.draw(f)
     }
 }
 
@@ -29,10 +23,9 @@ impl fmt::Display for Coloured<'_> {
 const VERTICAL_LINE: &str = "│";
 
 /// The symbol, style and description of each state, in the order of the legend.
-const LEGEND: [(RouteCell, &str, AnsiStyle, &str); 7] = [
+const LEGEND: [(RouteCell, &str, AnsiStyle, &str); 6] = [
     (RouteCell::Local, "◉", AnsiStyle::Green, "served here"),
     (RouteCell::Available, "●", AnsiStyle::Cyan, "served and live"),
-    (RouteCell::Expected, "●", AnsiStyle::Cyan, "served"),
     (RouteCell::Down, "✗", AnsiStyle::Red, "node down"),
     (RouteCell::WorkerDown, "○", AnsiStyle::Yellow, "node up but not serving"),
     (RouteCell::Incompatible, "≠", AnsiStyle::Yellow, "incompatible signature"),
@@ -59,14 +52,7 @@ struct RoutesRenderer<'a> {
     unused: Vec<bool>,
 }
 
-impl<'a> RoutesRenderer<'a> {
-    fn new(map: &'a Routes, coloured: bool) -> Self {
-        let cells =
-            |column: usize| map.methods.iter().filter_map(move |route| route.cells.get(column));
-        let is_unused = |column| cells(column).all(|cell| *cell == RouteCell::NotServed);
-        Self { map, coloured, unused: (0..map.nodes.len()).map(is_unused).collect() }
-    }
-
+impl RoutesRenderer<'_> {
     fn styled(&self, style: AnsiStyle, text: &str) -> String {
         if self.coloured && style != AnsiStyle::Plain && !text.is_empty() {
             format!("\x1b[{}m{text}\x1b[0m", style as u8)
@@ -77,11 +63,7 @@ impl<'a> RoutesRenderer<'a> {
 
     fn draw(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let map = self.map;
-        let title = match map.view {
-            RoutesSource::Configured => "Routes, as configured",
-            RoutesSource::Live => "Routes, live",
-        };
-        writeln!(f, "{}", self.styled(AnsiStyle::Bold, title))?;
+        writeln!(f, "{}", self.styled(AnsiStyle::Bold, "Routes, live"))?;
         writeln!(f, "{}", subtitle(map))?;
         if map.off_topology {
             let text = "this node is not in the topology, so it does not count towards majorities";
@@ -92,6 +74,7 @@ impl<'a> RoutesRenderer<'a> {
             writeln!(f, "{}", self.styled(AnsiStyle::Yellow, text))?;
         }
         writeln!(f)?;
+
         if map.methods.is_empty() {
             return writeln!(f, "no methods found: there are no providers and no clients");
         }
@@ -108,20 +91,16 @@ impl<'a> RoutesRenderer<'a> {
     /// Writes a header row for each node, from which its vertical line descends.
     fn headers(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { map, unused, .. } = self;
-        let mut seen = BTreeSet::new();
-        let ambiguous: BTreeSet<&str> = map
-            .nodes
-            .iter()
-            .map(RouteNode::short_name)
-            .filter(|name| !seen.insert(*name))
-            .collect();
+        let is_ambiguous =
+            |name| map.nodes.iter().filter(|node| short_name(&node.name) == name).count() > 1;
         let line = |unused: &bool| self.styled(line_style(*unused), VERTICAL_LINE);
         for (column, (node, is_unused)) in map.nodes.iter().zip(unused).enumerate() {
             for line in unused.iter().take(column).map(line) {
                 write!(f, "{line} ")?;
             }
-            let name =
-                if ambiguous.contains(node.short_name()) { &node.name } else { node.short_name() };
+
+            let short = short_name(&node.name);
+            let name = if is_ambiguous(short) { &node.name } else { short };
             let style = match node.state {
                 NodeState::Down => AnsiStyle::Red,
                 NodeState::Draining | NodeState::Silent => AnsiStyle::Yellow,
@@ -148,6 +127,7 @@ impl<'a> RoutesRenderer<'a> {
         let named: Vec<_> = map.methods.iter().map(|route| (route, named(route))).collect();
         let with_selector = named.iter().filter(|(route, _)| route.selector.is_some());
         let width = with_selector.map(|(_, name)| name.chars().count()).max().unwrap_or(0);
+
         for (route, name) in &named {
             for (cell, is_unused) in route.cells.iter().zip(unused) {
                 let (glyph, style) = match LEGEND.iter().find(|(known, ..)| known == cell) {
@@ -172,14 +152,13 @@ impl<'a> RoutesRenderer<'a> {
     /// Explains the symbols that occur in the map.
     fn legend(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let map = self.map;
-        let occurring: BTreeSet<RouteCell> =
-            map.methods.iter().flat_map(|route| &route.cells).copied().collect();
-        let unknown = occurring.contains(&RouteCell::Unknown).then_some(if map.joined {
+        let occurs = |cell| map.methods.iter().any(|route| route.cells.contains(&cell));
+        let unknown = occurs(RouteCell::Unknown).then_some(if map.joined {
             "unknown: a node has not announced its services yet"
         } else {
             "unknown: this node has not joined"
         });
-        let known = LEGEND.iter().filter(|(cell, ..)| occurring.contains(cell));
+        let known = LEGEND.iter().filter(|(cell, ..)| occurs(*cell));
         let entries = known
             .map(|(_, glyph, style, meaning)| format!("{} {meaning}", self.styled(*style, glyph)))
             .chain(unknown.map(|meaning| {
@@ -200,10 +179,7 @@ fn subtitle(map: &Routes) -> String {
     };
     let methods = count(map.methods.len() + map.methods_left_out, "method");
     let nodes = count(map.nodes.len() + map.nodes_left_out, "node");
-    match &map.node {
-        Some(node) => format!("{methods} on {nodes}, as seen by {}", escape(node)),
-        None => format!("{methods} on {nodes}"),
-    }
+    format!("{methods} on {nodes}, as seen by {}", Safe(&map.node))
 }
 
 fn tags(node: &RouteNode) -> String {

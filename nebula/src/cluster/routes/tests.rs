@@ -9,7 +9,7 @@ use nebula_util::fnv::method_id;
 
 use super::build::{self, KnownMethod, LiveNode, LiveRoutesInput};
 use super::*;
-use crate::cluster::{node, tag};
+use crate::cluster::{Selector, Topology, tag};
 
 fn id(byte: u8) -> NodeId {
     NodeId::from_bytes([byte; 32])
@@ -63,6 +63,7 @@ fn alone(topology: Option<&Topology>) -> LiveRoutesInput<'_> {
         node: "a@h1",
         local_id: id(1),
         joined: true,
+        is_hidden: false,
         topology,
         methods: Vec::new(),
         local_methods: BTreeSet::new(),
@@ -72,7 +73,7 @@ fn alone(topology: Option<&Topology>) -> LiveRoutesInput<'_> {
 }
 
 fn rows(map: &Routes) -> Vec<String> {
-    map.methods().iter().map(|row| format!("{}.{}", row.service, row.method)).collect()
+    map.methods.iter().map(|row| format!("{}.{}", row.service, row.method)).collect()
 }
 
 /// Three methods on three nodes. One node is down, and one does not serve a method that is expected
@@ -99,10 +100,10 @@ fn map_has_sorted_rows_and_the_state_on_each_node() {
     let topology = topology();
     let map = build::live(&cluster(&topology));
     assert_eq!(rows(&map), ["Jobs.run", "Pages.show", "Users.find", "Users.put"]);
-    let names: Vec<_> = map.nodes().iter().map(|node| node.name.as_str()).collect();
+    let names: Vec<_> = map.nodes.iter().map(|node| node.name.as_str()).collect();
     assert_eq!(names, ["a@h1", "b@h2", "c@h3"]);
     use RouteCell::*;
-    let cells: Vec<_> = map.methods().iter().map(|row| row.cells.as_slice()).collect();
+    let cells: Vec<_> = map.methods.iter().map(|row| row.cells.as_slice()).collect();
     assert_eq!(
         cells,
         [
@@ -114,40 +115,21 @@ fn map_has_sorted_rows_and_the_state_on_each_node() {
     );
     assert_eq!(map.cell("Users", "put", "b@h2"), Some(Down));
     assert_eq!((map.cell("Users", "put", "b"), map.cell("Users", "pat", "b@h2")), (None, None));
-    let states: Vec<_> = map.nodes().iter().map(|node| node.state).collect();
+    let states: Vec<_> = map.nodes.iter().map(|node| node.state).collect();
     assert_eq!(states, [NodeState::Itself, NodeState::Down, NodeState::Up]);
-    assert_eq!(map.methods()[3].selector.as_deref(), Some("&db"));
-
-    let methods = [
-        RouteMethod::new("Users", "put").on(tag("db")),
-        RouteMethod::new("Users", "find"),
-        RouteMethod::new("Pages", "show").on(!tag("db")),
-    ];
-    let map = Routes::configured(&topology, methods);
-    assert_eq!(rows(&map), ["Pages.show", "Users.find", "Users.put"]);
-    let cells: Vec<_> = map.methods().iter().map(|row| row.cells.as_slice()).collect();
-    assert_eq!(
-        cells,
-        [
-            [NotServed, NotServed, Expected],
-            [Expected, Expected, Expected],
-            [Expected, Expected, NotServed],
-        ]
-    );
+    assert_eq!(map.methods[3].selector.as_deref(), Some("&db"));
 }
 
 #[test]
 fn map_without_methods_says_that_none_were_found() {
     // MAP-02
     let map = build::live(&alone(None));
-    assert!(map.methods().is_empty());
+    assert!(map.methods.is_empty());
     assert_eq!(
         map.to_string(),
         "Routes, live\n0 methods on 1 node, as seen by a@h1\n\nno methods found: there are no \
          providers and no clients\n"
     );
-    let nothing = Routes::configured(&Topology::new(), []);
-    assert!(nothing.to_string().contains("\n0 methods on 0 nodes\n\nno methods found"));
 }
 
 #[test]
@@ -155,39 +137,14 @@ fn map_warns_first_if_the_node_is_not_in_the_topology() {
     // MAP-04
     let topology = topology();
     let map = build::live(&LiveRoutesInput { node: "x@h9", local_id: id(9), ..cluster(&topology) });
-    assert!(map.is_off_topology());
+    assert!(map.off_topology);
     let text = map.to_string();
     let (before, graph) = text.split_once('┌').unwrap();
     assert!(before.contains("\nthis node is not in the topology"), "{text}");
     assert!(graph.contains("x  (this node, not in the topology)"), "{text}");
-    let map = build::configured(Some("x@h9"), &topology, vec![RouteMethod::new("S", "m")]);
-    let (before, _) =
-        map.to_string().split_once('┌').map(|(b, g)| (b.to_owned(), g.len())).unwrap();
-    assert!(before.contains("\nthis node is not in the topology"), "{before}");
     // Without a topology, no node is reported as undeclared.
     let map = build::live(&LiveRoutesInput { topology: None, ..cluster(&topology) });
-    assert!(!map.is_off_topology() && map.nodes().iter().all(|node| node.declared.is_none()));
-}
-
-#[test]
-fn map_sorts_methods_in_three_orders() {
-    // MAP-05
-    let topology = topology();
-    let methods = || {
-        [
-            RouteMethod::new("Users", "one").on(node("a")),
-            RouteMethod::new("Pages", "two").on(tag("db")),
-            RouteMethod::new("Tasks", "all"),
-            RouteMethod::new("Jobs", "two").on(tag("db")),
-        ]
-    };
-    let map = Routes::configured(&topology, methods());
-    assert_eq!(rows(&map), ["Jobs.two", "Pages.two", "Tasks.all", "Users.one"]);
-    let map = map.sorted(RouteOrder::Name);
-    assert_eq!(rows(&map), ["Tasks.all", "Users.one", "Jobs.two", "Pages.two"]);
-    let map = map.sorted(RouteOrder::Locality);
-    assert_eq!(rows(&map), ["Tasks.all", "Jobs.two", "Pages.two", "Users.one"]);
-    assert_eq!(map.sorted(RouteOrder::Service), Routes::configured(&topology, methods()));
+    assert!(!map.off_topology && map.nodes.iter().all(|node| node.declared.is_none()));
 }
 
 #[test]
@@ -217,7 +174,7 @@ this node has not joined its cluster, so the other nodes' state is unknown
 "
     );
     assert_eq!(map.cell("Users", "put", "b@h2"), Some(RouteCell::Unknown));
-    assert_eq!(map.nodes()[1].state, NodeState::Unknown);
+    assert_eq!(map.nodes[1].state, NodeState::Unknown);
     // The state of a live node is also unknown until its record arrives.
     let map = build::live(&LiveRoutesInput {
         nodes: vec![LiveNode { id: id(7), record: None, is_unresponsive: false }],
@@ -253,7 +210,7 @@ fn map_text_marks_draining_unresponsive_idle_and_equally_named_nodes() {
     );
     // A draining node counts as missing, whereas an unresponsive node can still be called.
     assert!(text.contains("\n◉ ○ ● │  Users.put  &db\n"), "{text}");
-    let coloured = build::live(&input).coloured().to_string();
+    let coloured = format!("{:#}", build::live(&input));
     assert!(coloured.contains("\u{1b}[32m◉\u{1b}[0m \u{1b}[33m○\u{1b}[0m"), "{coloured:?}");
     assert!(coloured.contains("\u{1b}[2mc@h4\u{1b}[0m"), "an idle node is grey: {coloured:?}");
     let mut plain = coloured;
@@ -296,10 +253,10 @@ fn map_limits_nodes_and_methods() {
     let nodes = many.chain([member(250, "z", &[], &names)]).collect();
     let input = LiveRoutesInput { nodes, methods: vec![known("Users.put", None)], ..alone(None) };
     let map = build::live(&input);
-    assert_eq!((map.nodes().len(), map.methods().len()), (1024, 4096));
+    assert_eq!((map.nodes.len(), map.methods.len()), (1024, 4096));
     // This node and the methods it knows are always included.
     assert_eq!(map.cell("Users", "put", "a@h1"), Some(RouteCell::NotServed));
-    assert_eq!(map.left_out(), (1102 - 1024, 5001 - 4096));
+    assert_eq!((map.nodes_left_out, map.methods_left_out), (1102 - 1024, 5001 - 4096));
     let text = map.to_string();
     assert!(text.contains("\n5001 methods on 1102 nodes"));
     assert!(text.contains("\nand 78 more nodes not shown\nand 905 more methods"));

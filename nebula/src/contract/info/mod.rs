@@ -394,7 +394,7 @@ impl ServiceInfo {
 /// are not counted in the [statistics](crate::nodes::Runtime) of a node.
 ///
 /// ```
-/// # use nebula::diagnostics::is_internal_service;
+/// # use nebula::extend::diagnostics::is_internal_service;
 /// assert!(is_internal_service("nebula.locks") && !is_internal_service("Users"));
 /// ```
 pub const fn is_internal_service(name: &str) -> bool {

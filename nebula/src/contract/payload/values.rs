@@ -228,11 +228,21 @@ impl<M: Method> CallPayload for CallValues<M> {
     }
 }
 
+/// Whether a method can be called with JSON. Only typed clients call the diagnostics service, so a
+/// constant condition keeps the JSON code of its large reports out of every program.
+#[cfg(feature = "json")]
+const fn has_json(method: &crate::contract::info::MethodInfo) -> bool {
+    !matches!(method.service_name().as_bytes(), b"nebula.node")
+}
+
 impl<M: Method> TypedPayload for CallValues<M> {
     fn read_args(&mut self, codec: CallCodec, bytes: &[u8]) -> Result<(), Malformed> {
         self.args = Some(match codec {
             #[cfg(feature = "json")]
             CallCodec::Json | CallCodec::PublicJson => {
+                if const { !has_json(M::INFO) } {
+                    return Err(Malformed::of("the service takes no JSON"));
+                }
                 M::Args::decode_json(bytes, M::INFO.arguments()).map_err(Malformed::of)?
             }
             _ => M::Args::decode(bytes, codec.format(), M::INFO.arguments())?,
@@ -250,13 +260,20 @@ impl<M: Method> TypedPayload for CallValues<M> {
         let Some(reply) = &self.reply else { return Err(Unencodable::taken()) };
         self.record_depth_error(match codec {
             #[cfg(feature = "json")]
-            CallCodec::Json => M::Shape::encode_json(reply, out),
-            #[cfg(feature = "json")]
-            CallCodec::PublicJson => {
-                with_public_reply(M::INFO.service_name(), || match M::Shape::error_status(reply) {
-                    Some(status) => encode_status(status, out),
-                    None => M::Shape::encode_json(reply, out),
-                })
+            CallCodec::Json | CallCodec::PublicJson => {
+                if const { !has_json(M::INFO) } {
+                    return Err(Unencodable::taken());
+                }
+                if codec == CallCodec::Json {
+                    M::Shape::encode_json(reply, out)
+                } else {
+                    with_public_reply(M::INFO.service_name(), || {
+                        match M::Shape::error_status(reply) {
+                            Some(status) => encode_status(status, out),
+                            None => M::Shape::encode_json(reply, out),
+                        }
+                    })
+                }
             }
             _ => M::Shape::encode(reply, codec.format(), out),
         })

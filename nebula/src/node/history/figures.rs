@@ -24,7 +24,7 @@ pub struct PastFigures {
     pub failed_per_second: f32,
     /// The mean of [`Runtime::errors_per_second`].
     pub errors_per_second: f32,
-    /// The failed units of all kinds of [work](crate::diagnostics::WorkCounts::failures), and the
+    /// The failed units of all kinds of [work](crate::extend::diagnostics::WorkCounts::failures), and the
     /// node's own failed calls. A failure counts on each node that sees it.
     pub failures_per_second: f32,
     /// The highest [`Runtime::latency_p99`], in microseconds.

@@ -6,7 +6,7 @@ use macula::identity::NodeId;
 use serde::{Deserialize, Serialize};
 
 /// A node's recent calls from one service to one method on one node, as the caller saw them. The
-/// counts cover [`NodeReport::outgoing_window`](crate::diagnostics::NodeReport::outgoing_window).
+/// counts cover [`NodeReport::outgoing_window`](crate::extend::diagnostics::NodeReport::outgoing_window).
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 #[serde(default)]

@@ -6,7 +6,7 @@ use crate::contract::status::Status;
 /// The cause of an `all` or a rolling call that did not succeed on every member.
 pub(crate) const PARTIAL: &str = "partial";
 
-/// The counts of [`WorkCounts`](crate::diagnostics::WorkCounts).
+/// The counts of [`WorkCounts`](crate::extend::diagnostics::WorkCounts).
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub enum WorkOutcome {
     /// No error.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use nebula::diagnostics::{Departure, Incident, IncidentCause, IncidentKind, PastFigures};
+use nebula::extend::diagnostics::{Departure, Incident, IncidentCause, IncidentKind, PastFigures};
 use nebula::prelude::*;
 use nebula::testing::{Cluster, TestNode, run};
 use test_support::CapturedLog;

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use nebula::diagnostics::IncidentKind;
+use nebula::extend::diagnostics::IncidentKind;
 use nebula::testing::run;
 use tokio::time::sleep;
 

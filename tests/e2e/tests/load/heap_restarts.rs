@@ -4,8 +4,8 @@
 use std::fs;
 use std::time::Duration;
 
-use nebula::diagnostics::IncidentKind;
 use nebula::event;
+use nebula::extend::diagnostics::IncidentKind;
 use nebula::shared::{Counter, Key, Map, Presence};
 use nebula::testing::{Cluster, TestNode};
 use serde::{Deserialize, Serialize};

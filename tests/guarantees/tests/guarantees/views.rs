@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use nebula::Node;
-use nebula::diagnostics::{NodeReport, OutgoingCalls, WorkKind, WorkReport};
+use nebula::extend::diagnostics::{NodeReport, OutgoingCalls, WorkKind, WorkReport};
 use nebula::testing::{self, Cluster};
 use test_support::isolate;
 use tokio::time::sleep;

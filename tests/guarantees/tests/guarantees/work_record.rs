@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use nebula::diagnostics::{WorkKind, WorkReport};
+use nebula::extend::diagnostics::{WorkKind, WorkReport};
 use nebula::testing::{self, Cluster};
 use test_support::isolate;
 use tokio::time::sleep;

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use nebula::Node;
-use nebula::diagnostics::is_internal_service;
-use nebula::nodes::{RouteCell, Routes};
+use nebula::extend::diagnostics::is_internal_service;
+use nebula::extend::diagnostics::{RouteCell, Routes};
 use ratatui::Frame;
 use ratatui::crossterm::event::KeyCode;
 use ratatui::text::Text;
@@ -19,19 +19,20 @@ const MAX_COLUMNS: usize = 16;
 
 /// The application's methods, excluding nebula's internal ones.
 fn application_routes(node: &Node) -> Routes {
-    node.cluster().routes().only(|route| !is_internal_service(&route.service))
+    let mut routes = node.cluster().routes();
+    routes.methods.retain(|route| !is_internal_service(&route.service));
+    routes
 }
 
 pub(crate) fn routes(node: &Node, output: Output) -> CommandResult {
     let routes = application_routes(node);
     match output {
-        Output::Json => output::line(&routes.to_json()),
-        Output::Table if routes.nodes().len() <= MAX_COLUMNS => {
-            let text = if output::has_colours() {
-                routes.coloured().to_string()
-            } else {
-                routes.to_string()
-            };
+        Output::Json => {
+            output::json_text(&serde_json::to_string(&routes).unwrap_or_default(), output)
+        }
+        Output::Table if routes.nodes.len() <= MAX_COLUMNS => {
+            let text =
+                if output::has_colours() { format!("{routes:#}") } else { routes.to_string() };
             output::line(text.trim_end())
         }
         Output::Table => output::line(&render_list(&routes).join("\n")),
@@ -47,7 +48,7 @@ pub(crate) async fn watch(node: &Node) -> CommandResult {
         // a large cluster.
         if key.is_none() || text.is_empty() {
             let routes = application_routes(node);
-            text = if routes.nodes().len() <= MAX_COLUMNS {
+            text = if routes.nodes.len() <= MAX_COLUMNS {
                 routes.to_string()
             } else {
                 render_list(&routes).join("\n")
@@ -65,7 +66,7 @@ pub(crate) async fn watch(node: &Node) -> CommandResult {
 /// Renders the routes as a list, grouping each service's methods by their providers.
 fn render_list(routes: &Routes) -> Vec<String> {
     let mut groups = BTreeMap::<(&str, Vec<usize>, Vec<usize>), Vec<String>>::new();
-    for route in routes.methods() {
+    for route in &routes.methods {
         let columns = |predicate: fn(RouteCell) -> bool| -> Vec<usize> {
             let cells = route.cells.iter().enumerate();
             cells.filter(|(_, cell)| predicate(**cell)).map(|(index, _)| index).collect()
@@ -73,16 +74,17 @@ fn render_list(routes: &Routes) -> Vec<String> {
         let is_broken = |cell| {
             matches!(cell, RouteCell::Down | RouteCell::WorkerDown | RouteCell::Incompatible)
         };
-        let group = (&*route.service, columns(RouteCell::serves), columns(is_broken));
+        let serves = |cell| matches!(cell, RouteCell::Available | RouteCell::Local);
+        let group = (&*route.service, columns(serves), columns(is_broken));
         groups.entry(group).or_default().push(truncate(&route.method, 40));
     }
 
     let names = |columns: &[usize]| -> Vec<String> {
-        let nodes = columns.iter().filter_map(|index| routes.nodes().get(*index));
+        let nodes = columns.iter().filter_map(|index| routes.nodes.get(*index));
         nodes.map(|node| truncate(&node.name, 40)).collect()
     };
-    let methods = routes.methods().len();
-    let nodes = routes.nodes().len();
+    let methods = routes.methods.len();
+    let nodes = routes.nodes.len();
 
     let mut lines = vec![format!("{methods} methods on {nodes} nodes"), String::new()];
     for ((service, serving, broken), methods) in &groups {
@@ -94,7 +96,7 @@ fn render_list(routes: &Routes) -> Vec<String> {
         }
     }
 
-    let omitted = routes.left_out();
+    let omitted = (routes.nodes_left_out, routes.methods_left_out);
     if omitted != (0, 0) {
         lines.push(format!("and {} more nodes and {} more methods", omitted.0, omitted.1));
     }
@@ -103,23 +105,38 @@ fn render_list(routes: &Routes) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use nebula::Topology;
-    use nebula::nodes::{RouteMethod, tag};
+    use nebula::extend::diagnostics::{NodeState, Route, RouteNode};
 
     use super::*;
 
     #[test]
     fn two_thousand_methods_of_five_hundred_nodes_are_grouped() {
-        let node = |topology: Topology, number| {
-            topology.node(format!("node-{number}@h"), [format!("part-{}", number % 100)]).unwrap()
+        let node = |number| RouteNode {
+            name: format!("node-{number}@h"),
+            tags: [].into(),
+            state: NodeState::Up,
+            declared: None,
+            ids: [].into(),
         };
-        let topology = (0..500).fold(Topology::new(), node);
         let method = |number: usize| {
-            let (service, method) = (number / 10, number % 10);
-            let part = tag(format!("part-{}", service % 100));
-            RouteMethod::new(format!("Service-{service}"), format!("method-{method}")).on(part)
+            let service = number / 10;
+            let cell = |node: usize| {
+                if node % 100 == service % 100 {
+                    RouteCell::Available
+                } else {
+                    RouteCell::NotServed
+                }
+            };
+            Route {
+                service: format!("Service-{service}"),
+                method: format!("method-{}", number % 10),
+                selector: None,
+                cells: (0..500).map(cell).collect(),
+            }
         };
-        let lines = render_list(&Routes::configured(&topology, (0..2000).map(method)));
+        let nodes = (0..500).map(node).collect();
+        let methods = (0..2000).map(method).collect();
+        let lines = render_list(&Routes { nodes, methods, ..Routes::default() });
         assert_eq!((lines[0].as_str(), lines.len()), ("2000 methods on 500 nodes", 402));
         assert_eq!(
             lines[2],

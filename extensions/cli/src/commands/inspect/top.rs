@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use nebula::Node;
-use nebula::diagnostics::NodeReport;
+use nebula::extend::diagnostics::NodeReport;
 use nebula::extend::util::Mutex;
 use nebula::nodes::NodeId;
 use ratatui::Frame;

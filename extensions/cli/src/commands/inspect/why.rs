@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use nebula::diagnostics::{Departure, IncidentKind};
+use nebula::extend::diagnostics::{Departure, IncidentKind};
 use nebula::extend::bridging::any_cluster;
 use nebula::extend::inspect::{self, ServiceRoster};
 use nebula::{Node, Selector};

@@ -1,6 +1,6 @@
 //! `why --from`, which shows how one calling node routes a method.
 
-use nebula::diagnostics::RouteCandidate;
+use nebula::extend::diagnostics::RouteCandidate;
 use nebula::{Node, Selector};
 use serde_json::json;
 

@@ -9,7 +9,7 @@ use std::io::{self, IsTerminal as _};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use nebula::diagnostics::is_internal_service;
+use nebula::extend::diagnostics::is_internal_service;
 use nebula::extend::util::Discard as _;
 use nebula::nodes::NodeInfo;
 use nebula::{CallError, Node};

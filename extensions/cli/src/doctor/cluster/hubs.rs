@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use nebula::diagnostics::HubReport;
+use nebula::extend::diagnostics::HubReport;
 
 use crate::doctor::finding::{Finding, notice, passed, problem};
 use crate::doctor::ids::FindingId;

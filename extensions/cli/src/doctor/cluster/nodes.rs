@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use nebula::diagnostics::Departure;
+use nebula::extend::diagnostics::Departure;
 
 use super::warning_rules::RELAY_REMEDY;
 use super::warnings::is_displaced;

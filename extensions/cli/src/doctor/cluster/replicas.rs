@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use nebula::diagnostics::MemberState;
+use nebula::extend::diagnostics::MemberState;
 use nebula::extend::inspect::ServiceRoster;
 
 use crate::doctor::finding::{Finding, notice, problem};

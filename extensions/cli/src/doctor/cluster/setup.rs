@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime};
 
-use nebula::diagnostics::ContractConflict;
+use nebula::extend::diagnostics::ContractConflict;
 
 use super::warnings::warns_of_loopback;
 use crate::doctor::finding::{Finding, notice, passed, problem};

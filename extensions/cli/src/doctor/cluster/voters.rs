@@ -4,7 +4,7 @@
 //! is *displaced* if it still runs, but a node with a copy of its node key has taken its place in
 //! the cluster.
 
-use nebula::diagnostics::IncidentKind;
+use nebula::extend::diagnostics::IncidentKind;
 use nebula_voter::VoterState;
 
 use super::warnings::is_displaced;

@@ -1,6 +1,6 @@
 //! The severity, retention and remedy of each kind of warning.
 
-use nebula::diagnostics::IncidentKind;
+use nebula::extend::diagnostics::IncidentKind;
 
 use super::hubs::CAPACITY_REMEDY;
 use crate::doctor::ids::FindingId;

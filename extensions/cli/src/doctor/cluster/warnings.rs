@@ -9,7 +9,7 @@
 
 use std::net::SocketAddr;
 
-use nebula::diagnostics::{IncidentCause, IncidentKind, WorkKind};
+use nebula::extend::diagnostics::{IncidentCause, IncidentKind, WorkKind};
 
 use super::seeds::seed_matches;
 use super::warning_rules::{DUPLICATE_KEY_SECONDS, ONGOING_SECONDS, rule};

@@ -2,7 +2,7 @@
 //! and no view calls healthy what the shop's client sees failing.
 
 use futures_util::StreamExt as _;
-use nebula::diagnostics::{IncidentKind, WorkKind};
+use nebula::extend::diagnostics::{IncidentKind, WorkKind};
 use tokio::time::sleep;
 
 use super::application::SECOND;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use nebula::Service;
 use nebula::call::TraceContext;
-use nebula::diagnostics::WorkKind;
+use nebula::extend::diagnostics::WorkKind;
 use nebula::plugins::RateLimit;
 use nebula::prelude::*;
 use nebula::testing::{Cluster, TestNode};

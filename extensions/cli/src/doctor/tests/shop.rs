@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 
 use futures_util::StreamExt as _;
 use macula::sync::Mutex;
-use nebula::diagnostics::IncidentKind;
+use nebula::extend::diagnostics::IncidentKind;
 use nebula::prelude::*;
 use nebula::stream;
 use nebula::testing::{Cluster, TestNode, TestNodeBuilder};

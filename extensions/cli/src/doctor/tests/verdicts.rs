@@ -1,7 +1,7 @@
 //! The verdict and its screen, from given findings.
 
 use macula::Tried;
-use nebula::diagnostics::{ClusterHistory, WorkKind};
+use nebula::extend::diagnostics::{ClusterHistory, WorkKind};
 use nebula_voter::VoterState;
 use serde_json::json;
 

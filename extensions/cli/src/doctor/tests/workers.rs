@@ -6,8 +6,8 @@
 use std::future::pending;
 use std::time::Duration;
 
-use nebula::diagnostics::WorkKind;
 use nebula::event;
+use nebula::extend::diagnostics::WorkKind;
 use nebula::prelude::*;
 use nebula::pubsub::Received;
 use nebula::testing::{Cluster, TestNode};

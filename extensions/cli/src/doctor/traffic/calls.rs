@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use nebula::diagnostics::{
+use nebula::extend::diagnostics::{
     FailureCause, IncidentKind, MethodReport, Symptom, WorkCondition, WorkKind, WorkReport,
     is_internal_service,
 };

@@ -1,7 +1,7 @@
 //! Conditions that are often intended, but may explain unhealthy work: changed rates and
 //! changed answers. Each check compares recent work with its *baseline*, the time before.
 
-use nebula::diagnostics::{WorkCondition, WorkCounts, WorkReport};
+use nebula::extend::diagnostics::{WorkCondition, WorkCounts, WorkReport};
 
 use super::work::{describe_example, example, further_steps};
 use crate::doctor::finding::{Finding, notice};

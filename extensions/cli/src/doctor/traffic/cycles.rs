@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use nebula::diagnostics::FailureCause;
+use nebula::extend::diagnostics::FailureCause;
 
 use super::calls::live_edges;
 use crate::doctor::finding::{Finding, notice};

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use nebula::diagnostics::{MethodReport, WorkKind};
+use nebula::extend::diagnostics::{MethodReport, WorkKind};
 
 use super::calls::{last_error, served_methods};
 use crate::doctor::finding::{Finding, notice};

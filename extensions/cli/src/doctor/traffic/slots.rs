@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
-use nebula::diagnostics::MethodReport;
+use nebula::extend::diagnostics::MethodReport;
 
 use crate::output::{age, join_limited};
 use crate::survey::ClusterSnapshot;

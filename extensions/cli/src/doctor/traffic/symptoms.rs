@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use nebula::diagnostics::{FailureCause, MethodReport, WorkKind};
+use nebula::extend::diagnostics::{FailureCause, MethodReport, WorkKind};
 
 use super::calls::{live_edges, served_methods};
 use crate::doctor::finding::{Finding, notice};

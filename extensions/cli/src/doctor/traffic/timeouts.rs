@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use nebula::diagnostics::MethodReport;
+use nebula::extend::diagnostics::MethodReport;
 
 use crate::output::{age, shell_word};
 use crate::rows::Edge;

@@ -10,7 +10,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use nebula::diagnostics::{
+use nebula::extend::diagnostics::{
     FailureCause, WorkCondition, WorkCounts, WorkKind, WorkReport, WorkSample,
 };
 

@@ -4,7 +4,7 @@ use std::assert_matches;
 use std::cell::Cell;
 
 use futures_util::future::join_all;
-use nebula::diagnostics::IncidentKind;
+use nebula::extend::diagnostics::IncidentKind;
 use nebula::prelude::*;
 use tokio::time::{Instant, sleep};
 

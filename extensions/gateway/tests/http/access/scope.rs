@@ -5,7 +5,7 @@ use std::future::ready;
 use axum::Router;
 use axum::body::{Body, to_bytes};
 use axum::http::Request;
-use nebula::diagnostics::IncidentKind;
+use nebula::extend::diagnostics::IncidentKind;
 use nebula::prelude::*;
 use nebula::testing::{Cluster, TestNode, ms};
 use nebula::{Headers, Service, event};

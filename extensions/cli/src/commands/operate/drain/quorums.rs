@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::slice;
 
 use nebula::Node;
-use nebula::diagnostics::NodeReport;
+use nebula::extend::diagnostics::NodeReport;
 use nebula::nodes::NodeInfo;
 
 use crate::error::{CommandError, not_run};

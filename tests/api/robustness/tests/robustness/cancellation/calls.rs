@@ -241,27 +241,21 @@ pub(super) fn rows() -> Vec<Case> {
                 cut.next(async || cluster.report(db).await).await.unwrap();
             },
         ),
-        row(
-            "DiscoveryWatch::changed RoutesWatch RoutesWatch::next Events::next Events::into_stream",
-            async |w, cut| {
-                let mut services = w.web.cluster().watch(|cluster| cluster.services());
-                let mut routes = w.web.cluster().watch_routes();
-                let mut events = w.web.events();
-                let mut stream = Box::pin(w.web.events().into_stream());
-                services.changed().await.unwrap();
-                routes.next().await.unwrap();
-                let change = async {
-                    sleep(SECOND).await;
-                    w.web.serve(pages()).await.unwrap();
-                };
-                tokio::join!(
-                    change,
-                    async { cut.next(async || services.changed().await).await.unwrap() },
-                    async { cut.next(async || routes.next().await).await.unwrap() },
-                    async { cut.next(async || events.next().await).await.unwrap() },
-                    async { cut.next(async || stream.next().await).await.unwrap() },
-                );
-            },
-        ),
+        row("DiscoveryWatch::changed Events::next Events::into_stream", async |w, cut| {
+            let mut services = w.web.cluster().watch(|cluster| cluster.services());
+            let mut events = w.web.events();
+            let mut stream = Box::pin(w.web.events().into_stream());
+            services.changed().await.unwrap();
+            let change = async {
+                sleep(SECOND).await;
+                w.web.serve(pages()).await.unwrap();
+            };
+            tokio::join!(
+                change,
+                async { cut.next(async || services.changed().await).await.unwrap() },
+                async { cut.next(async || events.next().await).await.unwrap() },
+                async { cut.next(async || stream.next().await).await.unwrap() },
+            );
+        }),
     ]
 }

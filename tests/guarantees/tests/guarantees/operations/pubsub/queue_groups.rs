@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::{FutureExt as _, TryFutureExt as _};
-use nebula::diagnostics::IncidentKind;
+use nebula::extend::diagnostics::IncidentKind;
 use nebula::pubsub::{Event, PublishError, Published, Received};
 use nebula::testing::ms;
 use nebula::{Node, event, service};
