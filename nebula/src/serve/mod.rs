@@ -4,12 +4,12 @@
 //! of a call come from a caller in this process, or are decoded for a caller on another node
 //! ([`exported`]). In both cases [`running`] executes the call.
 
-pub(crate) mod activity;
 pub(crate) mod admission;
 pub(crate) mod describe;
 pub(crate) mod discovery;
 pub(crate) mod dispatch;
 pub(crate) mod events;
+pub(crate) mod execution;
 pub(crate) mod failure;
 pub(crate) mod input;
 pub(crate) mod instance;
@@ -17,12 +17,9 @@ pub mod plugin;
 pub mod registry;
 pub(crate) mod remote;
 pub(crate) mod replica_count;
-pub(crate) mod running;
 pub(crate) mod served;
 pub(crate) mod serving_node;
 pub(crate) mod settings;
 pub(crate) mod slot;
-mod span;
-pub(crate) mod stream_stop;
 pub(crate) mod supervisor;
 pub(crate) mod unfinished;

@@ -21,12 +21,12 @@ use macula::rpc::admission::Gate;
 use macula::sync::Mutex;
 use tokio::sync::Notify;
 
-use super::activity::ServiceActivity;
 use super::admission::gates::{DEFAULT_CONCURRENT, DEFAULT_QUEUE, ServiceGates};
 use super::admission::sequencer::{Sequencer, Ticket};
 #[cfg(feature = "json")]
 use super::describe::SharedDescription;
 use super::dispatch::Dispatch;
+use super::execution::activity::ServiceActivity;
 use super::plugin::chain::PluginChain;
 use crate::contract::context::Context;
 use crate::contract::info::sticky_key::StickyKey;

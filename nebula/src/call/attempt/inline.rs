@@ -33,8 +33,8 @@ use crate::contract::context::trace::needs_server_span;
 use crate::contract::context::{Context, HandlerScope};
 use crate::contract::payload::values::CallPayload;
 use crate::observe::running::Unit;
-use crate::serve::activity::record_error;
-use crate::serve::running::{RunningCall, Unfinished, poll_in_place};
+use crate::serve::execution::activity::record_error;
+use crate::serve::execution::running::{RunningCall, Unfinished, poll_in_place};
 use crate::serve::served::ServedService;
 
 /// Fast path: runs a local handler inline. Most calls need nothing else, so nothing is merged,

@@ -38,9 +38,9 @@ use crate::contract::info::MethodInfo;
 use crate::contract::payload::codec::CallCodec;
 use crate::contract::payload::stored;
 use crate::contract::payload::values::{CallPayload, TypedPayload};
+use crate::serve::execution::running::RunningCall;
 use crate::serve::failure::Failure;
 use crate::serve::plugin::Refusal;
-use crate::serve::running::RunningCall;
 use crate::serve::served::ServedService;
 
 /// The state from which an attempt resumes.

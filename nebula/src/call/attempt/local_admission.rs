@@ -27,8 +27,8 @@ use crate::contract::payload::stored;
 use crate::contract::payload::streams::item_errors::ItemErrors;
 use crate::contract::payload::values::{CallPayload, TypedPayload};
 use crate::contract::wire_keys::STREAM_HEADER;
+use crate::serve::execution::running::{RunningCall, decode};
 use crate::serve::failure::Failure;
-use crate::serve::running::{RunningCall, decode};
 use crate::serve::served::ServedService;
 
 /// The caller id of local calls in a gate's fair queue. Remote callers use part of their node id.

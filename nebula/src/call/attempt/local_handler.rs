@@ -35,10 +35,10 @@ use crate::contract::payload::streams::input::InputSlot;
 use crate::contract::payload::streams::item_errors::ItemErrors;
 use crate::contract::payload::streams::output::{EncodeItems, HandlerOutput};
 use crate::contract::payload::values::TypedPayload;
+use crate::serve::execution::running::RunningCall;
+use crate::serve::execution::stream_stop::{IdleTimer, StopWatcher};
 use crate::serve::failure::Failure;
-use crate::serve::running::RunningCall;
 use crate::serve::served::ServedService;
-use crate::serve::stream_stop::{IdleTimer, StopWatcher};
 
 /// Calls shorter than this do not watch for node shutdown, because they would all contend for the
 /// lock of the node's cancellation token.

@@ -35,8 +35,8 @@ use crate::contract::payload::shape::ShapeOf;
 use crate::contract::payload::streams::input::InputSlot;
 use crate::contract::payload::streams::item::read_item;
 use crate::contract::payload::streams::output::{EncodeItems, HandlerItems};
+use crate::serve::execution::stream_stop::IdleTimer;
 use crate::serve::failure::Failure;
-use crate::serve::stream_stop::IdleTimer;
 
 /// A type-erased stream that a call has opened. Only the reader knows the item type.
 pub(crate) struct OpenedStream {

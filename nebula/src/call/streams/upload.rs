@@ -14,7 +14,7 @@ use crate::contract::payload::codec::CallCodec;
 use crate::contract::payload::streams::incoming::InputProgress;
 use crate::contract::payload::streams::input::InputSlot;
 use crate::contract::payload::streams::output::EncodeItems;
-use crate::serve::stream_stop::IdleTimer;
+use crate::serve::execution::stream_stop::IdleTimer;
 
 /// Returns a callback that starts the upload once the request is sent. A separate task sends the
 /// items, so that they flow regardless of what the caller awaits.

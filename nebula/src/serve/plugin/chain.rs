@@ -23,9 +23,9 @@ use super::refusal::Refusal;
 use crate::contract::context::Context;
 use crate::contract::info::MethodInfo;
 use crate::contract::payload::values::TypedPayload;
+use crate::serve::execution::running::HandlerExecution;
 use crate::serve::failure::Failure;
 use crate::serve::input::ErasedHandlerFuture;
-use crate::serve::running::HandlerExecution;
 use crate::serve::served::ServedService;
 use crate::serve::slot::ServiceSlot;
 

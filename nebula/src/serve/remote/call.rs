@@ -26,11 +26,11 @@ use crate::contract::payload::streams::output::HandlerOutput;
 use crate::contract::payload::values::TypedPayload;
 use crate::contract::wire_keys::{CODEC_HEADER, KEEP_DEADLINE_HEADER};
 use crate::observe::running::Unit;
-use crate::serve::activity::{record_error, record_undecodable, with_queueing};
-use crate::serve::running::{RunningCall, Unfinished, decode, poll_in_place};
+use crate::serve::execution::activity::{record_error, record_undecodable, with_queueing};
+use crate::serve::execution::running::{RunningCall, Unfinished, decode, poll_in_place};
+use crate::serve::execution::span::ServerSpan;
+use crate::serve::execution::stream_stop::StopWatcher;
 use crate::serve::served::ServedService;
-use crate::serve::span::ServerSpan;
-use crate::serve::stream_stop::StopWatcher;
 
 /// Returns a reply with a body in the named encoding and the matching header.
 pub(crate) fn cbor_reply(body: Bytes, mut headers: Headers) -> Result<rpc::Answer, HandlerError> {

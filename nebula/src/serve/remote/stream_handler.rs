@@ -10,8 +10,8 @@ use macula::sync::Mutex;
 
 use crate::contract::payload::streams::output::EncodedItems;
 use crate::contract::payload::values::TypedPayload;
-use crate::serve::running::RunningCall;
-use crate::serve::stream_stop::{IdleTimer, StopWatcher};
+use crate::serve::execution::running::RunningCall;
+use crate::serve::execution::stream_stop::{IdleTimer, StopWatcher};
 
 /// The number of full buffers after which the task yields to the runtime.
 const BUFFERS_PER_POLL: usize = 8;

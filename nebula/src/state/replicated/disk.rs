@@ -5,6 +5,9 @@
 //! also updates the stored version vector (`Seen`: the last change seen from each writer). The
 //! first save, and any save after a failure, writes all keys.
 
+#[cfg(feature = "persist")]
+mod database;
+
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +19,7 @@ use tokio::sync::Mutex;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::database::{DatabaseFile, KeyVersions, UnsavedChanges, storage_error};
+use self::database::{DatabaseFile, KeyVersions, UnsavedChanges, storage_error};
 use super::initial_sync::DiskSource;
 use super::logic::exchange::ReplicatedState;
 use super::logic::merge::MergeError;

@@ -15,8 +15,6 @@ mod collections;
 mod counter;
 mod custody;
 #[cfg(feature = "persist")]
-mod database;
-#[cfg(feature = "persist")]
 mod disk;
 mod early_removals;
 mod fetch;

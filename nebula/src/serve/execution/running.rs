@@ -22,12 +22,6 @@ use nebula_util::discard::Discard as _;
 use tokio::time::Instant;
 
 use super::activity::{TrackedCall, record_failure, with_queueing};
-use super::admission::sequencer::Ticket;
-use super::failure::Failure;
-use super::input::ErasedHandlerFuture;
-use super::plugin::Refusal;
-use super::plugin::chain::{AfterHooksGuard, CallPayload, begin_with_plugins};
-use super::served::ServedService;
 use super::span::ServerSpan;
 use crate::contract::context::trace::{needs_server_span, new_span};
 use crate::contract::context::{Context, HandlerScope};
@@ -37,6 +31,12 @@ use crate::contract::payload::streams::output::HandlerOutput;
 use crate::contract::payload::values::TypedPayload;
 use crate::observe::report::WorkKind;
 use crate::observe::running::Unit;
+use crate::serve::admission::sequencer::Ticket;
+use crate::serve::failure::Failure;
+use crate::serve::input::ErasedHandlerFuture;
+use crate::serve::plugin::Refusal;
+use crate::serve::plugin::chain::{AfterHooksGuard, CallPayload, begin_with_plugins};
+use crate::serve::served::ServedService;
 
 /// The handler future of a call. There is none before the call has started, or if a plugin has
 /// short-circuited it.

@@ -11,9 +11,6 @@ use std::time::Duration;
 use macula::rpc::{CallControl, RpcError, is_nearly_expired};
 use tokio::time::Instant;
 
-use super::failure::Failure;
-use super::plugin::Refusal;
-use super::served::ServedService;
 use crate::contract::context::HandlerScope;
 use crate::contract::payload::codec::CallCodec;
 use crate::contract::payload::error_text::summarize_reply;
@@ -24,6 +21,9 @@ use crate::observe::logic::outcome::WorkOutcome;
 use crate::observe::meter::WorkMeter;
 use crate::observe::report::WorkKind;
 use crate::observe::running::Unit;
+use crate::serve::failure::Failure;
+use crate::serve::plugin::Refusal;
+use crate::serve::served::ServedService;
 
 /// The meters of one service by the position of their method. Each is created on first use.
 #[derive(Debug)]
@@ -33,7 +33,7 @@ pub(crate) struct ServiceActivity {
 }
 
 impl ServiceActivity {
-    pub(super) fn new(method_count: usize) -> Self {
+    pub(crate) fn new(method_count: usize) -> Self {
         Self { meters: vec![OnceLock::new(); method_count].into(), log: OnceLock::new() }
     }
 
@@ -88,7 +88,7 @@ impl ServedService {
 }
 
 /// A running call. Its owner must [finish](Self::finish) or [cancel](Self::cancel) it.
-pub(super) struct TrackedCall {
+pub(crate) struct TrackedCall {
     meter: Arc<WorkMeter>,
     /// The key of the call among the meter's running units.
     entry: usize,
@@ -97,13 +97,13 @@ pub(super) struct TrackedCall {
 
 impl TrackedCall {
     #[inline]
-    pub(super) fn new(meter: Arc<WorkMeter>, unit: Unit, is_local: bool) -> Self {
+    pub(crate) fn new(meter: Arc<WorkMeter>, unit: Unit, is_local: bool) -> Self {
         Self { entry: meter.insert(unit), meter, is_local }
     }
 
     /// Removes the call from the running units. An ordinary success needs no further record.
     #[inline]
-    pub(super) fn finish(
+    pub(crate) fn finish(
         self,
         failure: Option<&Failure>,
         values: &mut dyn TypedPayload,
@@ -131,7 +131,7 @@ impl TrackedCall {
 
     /// Records a call that was dropped, at its deadline or before.
     #[cold]
-    pub(super) fn cancel(self, control: Option<&CallControl>) {
+    pub(crate) fn cancel(self, control: Option<&CallControl>) {
         let Some(unit) = self.meter.remove(self.entry) else { return };
         let has_timed_out = control
             .is_some_and(|call| is_nearly_expired(unit.started, call.deadline(), Instant::now()));
@@ -149,7 +149,7 @@ impl TrackedCall {
 
 /// Moves the time that a call has spent in a queue or mailbox out of its duration.
 #[cold]
-pub(super) fn with_queueing(mut unit: Unit, control: Option<&CallControl>) -> Unit {
+pub(crate) fn with_queueing(mut unit: Unit, control: Option<&CallControl>) -> Unit {
     if let Some((start, end)) = control.and_then(CallControl::wait) {
         unit.started = end.unwrap_or_else(Instant::now);
         unit.details.get_or_insert_default().queued = unit.started.saturating_duration_since(start);
@@ -176,7 +176,7 @@ pub(crate) fn record_error(
 
 /// Records a call that ends without a result from its method.
 #[cold]
-pub(super) fn record_failure(meter: &WorkMeter, unit: Unit, failure: &Failure) {
+pub(crate) fn record_failure(meter: &WorkMeter, unit: Unit, failure: &Failure) {
     let (outcome, error): (_, &dyn Display) = match failure {
         Failure::Refused { refusal: Refusal::Expired, executed: false } => (
             WorkOutcome::Failed("queue_timeout"),
@@ -194,7 +194,7 @@ pub(super) fn record_failure(meter: &WorkMeter, unit: Unit, failure: &Failure) {
 /// Records a call whose arguments were not decoded. JSON comes from users, who make mistakes. Other
 /// arguments come from a typed client, so the two nodes disagree about the types.
 #[cold]
-pub(super) fn record_undecodable(
+pub(crate) fn record_undecodable(
     meter: &WorkMeter,
     unit: Unit,
     failure: &Failure,

@@ -6,8 +6,6 @@ use macula::rpc::RpcError;
 use tracing::field::{Empty, display};
 use tracing::{Span, span_enabled};
 
-use super::failure::Failure;
-use super::served::ServedService;
 use crate::contract::context::Context;
 use crate::contract::context::trace;
 use crate::contract::context::trace::otel;
@@ -20,6 +18,8 @@ use crate::contract::context::trace::{TraceContext, new_span};
 use crate::contract::info::{DIAGNOSTICS_SERVICE, MethodInfo};
 use crate::contract::wire_keys::KEY_HEADER;
 use crate::observe::running::Unit;
+use crate::serve::failure::Failure;
+use crate::serve::served::ServedService;
 
 const TARGET: &str = "nebula::server";
 const NAME: &str = "nebula.serve";
@@ -79,19 +79,19 @@ impl ServerSpan {
     }
 
     /// Gives the span the status with which the work log records `unit`.
-    pub(super) fn follow(&self, unit: &mut Unit) {
+    pub(crate) fn follow(&self, unit: &mut Unit) {
         if !self.span.is_disabled() {
             unit.details.get_or_insert_default().tracing_span = Some(self.span.clone());
         }
     }
 
     /// Records that the call was rejected before it started.
-    pub(super) fn record_rejection(mut self) {
+    pub(crate) fn record_rejection(mut self) {
         self.outcome = "refused";
     }
 
     /// Polls the call inside the span, and records the outcome.
-    pub(super) fn poll<T>(
+    pub(crate) fn poll<T>(
         &mut self,
         poll: impl FnOnce() -> Poll<Result<T, Box<Failure>>>,
     ) -> Poll<Result<T, Box<Failure>>> {

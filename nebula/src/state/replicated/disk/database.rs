@@ -15,12 +15,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use nebula_codec::Format;
 use redb::{Database, DatabaseError, ReadableDatabase, ReadableTable, TableDefinition};
 
-use super::logic::versions::{
-    Delta, DeltaBuilder, ObjectId, Removed, Seen, ValueLocation, Version,
-};
 use crate::contract::codec;
 use crate::state::SharedError;
 use crate::state::encoded::Encoded;
+use crate::state::replicated::logic::versions::{
+    Delta, DeltaBuilder, ObjectId, Removed, Seen, ValueLocation, Version,
+};
 
 const FILE_NAME: &str = "shared.redb";
 const FORMAT_VERSION: u64 = 1;
@@ -30,26 +30,26 @@ const VERSION_VECTOR: TableDefinition<'_, u64, u64> = TableDefinition::new("seen
 const VALUES: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("values");
 
 /// A node's database file.
-pub(super) struct DatabaseFile {
+pub(crate) struct DatabaseFile {
     path: PathBuf,
     database: Database,
     /// Whether the file holds the state that the node has loaded and merged since its last start.
-    pub(super) is_current: AtomicBool,
+    pub(crate) is_current: AtomicBool,
 }
 
-pub(super) type KeyVersions = BTreeMap<ValueLocation, Vec<Version>>;
+pub(crate) type KeyVersions = BTreeMap<ValueLocation, Vec<Version>>;
 
 /// A node's changes since the last save.
 #[derive(Clone, Default)]
-pub(super) struct UnsavedChanges {
+pub(crate) struct UnsavedChanges {
     /// The versions of each changed key; empty if the key was removed.
-    pub(super) values: KeyVersions,
+    pub(crate) values: KeyVersions,
     /// The writers with new changes, each with its latest change number.
-    pub(super) seen: BTreeMap<u64, u64>,
+    pub(crate) seen: BTreeMap<u64, u64>,
 }
 
 impl UnsavedChanges {
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.values.is_empty() && self.seen.is_empty()
     }
 }
@@ -64,45 +64,45 @@ fn corruption_error(reason: impl Display) -> DatabaseFailure {
 /// A database error or a plain error message.
 type DatabaseFailure = Box<dyn std::error::Error + Send + Sync>;
 
-pub(super) fn storage_error(path: &Path, reason: impl Display) -> SharedError {
+pub(crate) fn storage_error(path: &Path, reason: impl Display) -> SharedError {
     SharedError::Storage { path: path.into(), reason: reason.to_string().into() }
 }
 
 impl DatabaseFile {
     /// Opens the database file in `dir`, creating the directory and the file if necessary.
-    pub(super) fn open(dir: &Path) -> Result<Self, SharedError> {
+    pub(crate) fn open(dir: &Path) -> Result<Self, SharedError> {
         let path = dir.join(FILE_NAME);
         let database = open_database(dir, &path).map_err(|reason| storage_error(&path, reason))?;
         Ok(Self { path, database, is_current: AtomicBool::new(false) })
     }
 
     /// Whether `dir` is known to have no database file.
-    pub(super) fn is_missing(dir: &Path) -> bool {
+    pub(crate) fn is_missing(dir: &Path) -> bool {
         matches!(dir.join(FILE_NAME).try_exists(), Ok(false))
     }
 
     /// Whether `dir` is known to have a database file.
-    pub(super) fn exists(dir: &Path) -> bool {
+    pub(crate) fn exists(dir: &Path) -> bool {
         dir.join(FILE_NAME).exists()
     }
 
     /// Reads the stored state.
-    pub(super) fn read(&self) -> Result<Delta, SharedError> {
+    pub(crate) fn read(&self) -> Result<Delta, SharedError> {
         read(&self.database).map_err(|reason| self.error(corruption_error(reason)))
     }
 
     /// The error for a corrupt file.
-    pub(super) fn corruption_error(dir: &Path) -> SharedError {
+    pub(crate) fn corruption_error(dir: &Path) -> SharedError {
         storage_error(&dir.join(FILE_NAME), corruption_error("invalid file content"))
     }
 
-    pub(super) fn error(&self, reason: impl Display) -> SharedError {
+    pub(crate) fn error(&self, reason: impl Display) -> SharedError {
         storage_error(&self.path, reason)
     }
 
     /// Writes changes in one transaction. The first write must include all values, and replaces the
     /// whole content. It skips equal values, so that it needs no space for a second copy.
-    pub(super) fn write(&self, changes: &UnsavedChanges) -> Result<(), SharedError> {
+    pub(crate) fn write(&self, changes: &UnsavedChanges) -> Result<(), SharedError> {
         self.try_write(changes).map_err(|reason| self.error(reason))
     }
 
@@ -206,8 +206,8 @@ fn read(database: &Database) -> Result<Delta, DatabaseFailure> {
 mod tests {
     use std::panic::{AssertUnwindSafe, catch_unwind};
 
-    use super::super::logic::versions::{ChangeId, Kind};
     use super::*;
+    use crate::state::replicated::logic::versions::{ChangeId, Kind};
 
     fn changes(first: u64) -> UnsavedChanges {
         let location = |number: u64| ValueLocation {
