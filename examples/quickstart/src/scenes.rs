@@ -87,7 +87,7 @@ pub async fn join(role: &Role) -> Result<StepOutput<Stage>, DemoError> {
     let stage = Stage { zones: TimeZonesClient::new(&node), node, table, subject };
     let nodes = stage.wait_until_live(&NAMES).await?;
     let line = |node: NodeInfo| format!("found {}, node id {}", node.name(), node.id());
-    Ok(StepOutput::with(nodes.with_tag(TAG).map(line).collect::<Vec<_>>(), stage))
+    Ok(StepOutput::with(nodes.matching(&tag(TAG)).map(line).collect::<Vec<_>>(), stage))
 }
 
 /// The client's node and the expected data.
@@ -321,7 +321,7 @@ impl Stage {
 /// The servers that are members, not draining, and known to serve the contract. A server that was
 /// just killed stays a member until the cluster has declared it dead.
 fn live(nodes: &Nodes) -> impl Iterator<Item = NodeInfo> + use<> {
-    nodes.with_tag(TAG).filter(|node| !node.draining() && node.services().next().is_some())
+    nodes.matching(&tag(TAG)).filter(|node| !node.draining() && node.services().next().is_some())
 }
 
 /// The names of the live servers, sorted.

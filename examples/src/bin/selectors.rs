@@ -41,7 +41,9 @@ async fn main() -> nebula::Result<()> {
     println!("by node id:  {}", who.are_you().to(nodes[2].id()).await?);
     let emptiest = who.are_you().pick(|nodes| {
         // The closure receives all nodes that serve the method.
-        nodes.with_tag("db").min_by_key(|node| (node.memory_permille(), node.name().to_owned()))
+        nodes
+            .matching(&tag("db"))
+            .min_by_key(|node| (node.memory_permille(), node.name().to_owned()))
     });
     println!("by closure:  {}", emptiest.await?);
     let either = who.are_you().on(sel!(&backup | &cache)).all().await?;

@@ -9,10 +9,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use nebula::extend::diagnostics::{IncidentCause, IncidentKind};
 use nebula::extend::NodeExt as _;
 use nebula::extend::bridging::BRIDGE_METHOD;
 use nebula::extend::bridging::Endpoint;
+use nebula::extend::diagnostics::{IncidentCause, IncidentKind};
 use nebula::extend::directory::{
     MAX_METADATA, MAX_METADATA_KEY_BYTES, MAX_METADATA_VALUE_BYTES, View,
 };

@@ -6,8 +6,8 @@
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
-use nebula::extend::diagnostics::is_internal_service;
 use nebula::extend::bridging::{BRIDGE_METHOD, CLUSTERS_METADATA, in_cluster};
+use nebula::extend::diagnostics::is_internal_service;
 use nebula::extend::directory::NodeRecord;
 use nebula::extend::util::text::is_hidden;
 

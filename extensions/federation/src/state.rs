@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use nebula::Node;
-use nebula::extend::diagnostics::{IncidentCause, IncidentKind};
 use nebula::extend::NodeExt as _;
 use nebula::extend::bridging::Gate;
 use nebula::extend::bridging::{BRIDGE_METHOD, CLUSTERS_METADATA, method_id};
 use nebula::extend::bridging::{Handler, HandlerError, HandlerFuture, Incoming, Method, Service};
+use nebula::extend::diagnostics::{IncidentCause, IncidentKind};
 use nebula::extend::directory::{NodeRecord, View};
 use nebula::nodes::NodeId;
 use tokio_util::sync::CancellationToken;

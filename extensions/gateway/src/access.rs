@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use axum::http::request::Parts;
 use futures_util::future::BoxFuture;
-use nebula::extend::diagnostics::IncidentKind;
 use nebula::extend::NodeExt as _;
+use nebula::extend::diagnostics::IncidentKind;
 use nebula::{Headers, Node, Status};
 
 use crate::scope::{Keys, Scope};

@@ -1,6 +1,7 @@
-//! Everything that is built on the core, each part behind a Cargo feature of its own.
+//! Installs the optional parts whose Cargo features are enabled.
 //!
-//! Features may import the core. The core reaches them only through [`install`].
+//! This is the only place where the core names them. Afterwards it reaches them through the trait
+//! [`Feature`].
 
 mod absent;
 

@@ -16,8 +16,7 @@ use crate::cluster::short_name;
 ///
 /// // What `nebula::roles![db, web]` gives when built with `--no-default-features --features db`.
 /// const ROLES: Roles = Roles::new(&[("db", true), ("web", false)]);
-/// assert!(ROLES.carries("db") && !ROLES.is_whole());
-/// assert_eq!(ROLES.left_out().collect::<Vec<_>>(), ["web"]);
+/// assert!(ROLES.carried().eq(["db"]));
 /// ```
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Roles(&'static [(&'static str, bool)]);
@@ -28,24 +27,14 @@ impl Roles {
         Self(roles)
     }
 
-    /// Whether this build includes the role. False for a role that is not listed.
-    pub fn carries(&self, role: &str) -> bool {
-        self.carried().any(|included| included == role)
-    }
-
     /// The roles that this build includes, in the order in which they were listed.
     pub fn carried(&self) -> impl Iterator<Item = &'static str> + use<> {
         self.0.iter().filter(|(_, included)| *included).map(|(role, _)| *role)
     }
 
     /// The roles that this build leaves out, in the order in which they were listed.
-    pub fn left_out(&self) -> impl Iterator<Item = &'static str> + use<> {
+    pub(crate) fn left_out(&self) -> impl Iterator<Item = &'static str> + use<> {
         self.0.iter().filter(|(_, included)| !*included).map(|(role, _)| *role)
-    }
-
-    /// Whether this build includes all roles.
-    pub fn is_whole(&self) -> bool {
-        self.left_out().next().is_none()
     }
 }
 
@@ -68,7 +57,7 @@ pub(crate) fn decide_start(
     tags: &[String],
     generic_on_mismatch: bool,
 ) -> NodeStartDecision {
-    let Some(roles) = roles.filter(|roles| !roles.is_whole()) else {
+    let Some(roles) = roles.filter(|roles| roles.left_out().next().is_some()) else {
         return NodeStartDecision::Serve;
     };
     let node_roles: BTreeSet<&str> =

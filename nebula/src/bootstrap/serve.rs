@@ -20,10 +20,10 @@ use crate::serve::plugin::Host;
     note = "if the trait is `keyed`, serve `Service::keyed(|key: String| async {{ … }})`, which activates the actors"
 )]
 pub trait Servable<S> {
-    #[doc(hidden)]
+    /// Wraps the value in a [`Service`], unless it is one.
     fn into_service(self) -> Service;
 
-    #[doc(hidden)]
+    /// Implements [`NodeBuilder::serve`].
     fn add_to(self, node: NodeBuilder) -> NodeBuilder;
 }
 

@@ -70,7 +70,8 @@ pub(crate) fn find_caller(mesh: &Mesh, id: &NodeId) -> Option<Arc<Caller>> {
 pub(crate) fn signed_caller(id: NodeId, origin: &Origin) -> Result<Arc<Caller>, HandlerError> {
     let Origin { name, tags, selector, recipient, .. } = origin;
     if !selector.is_empty()
-        && !super::parse(selector).is_ok_and(|it| it.matches(&recipient.0, &recipient.1))
+        && !super::parse(selector)
+            .is_ok_and(|selector| selector.matches(&recipient.0, &recipient.1))
     {
         return Err(HandlerError::Draining);
     }

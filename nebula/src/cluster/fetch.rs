@@ -5,13 +5,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use macula::Mesh;
 use macula::identity::NodeId;
-use macula::rpc::{DeadlineBudget, Headers, Request};
 use nebula_codec::Format;
 use tokio::time::Instant;
 
 use crate::contract::codec::{self, Wire};
 use crate::contract::info::MethodInfo;
 use crate::contract::payload::codec::CBOR;
+use crate::contract::payload::reflection::empty_request;
 use crate::contract::wire_keys::CODEC_HEADER;
 
 const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
@@ -25,19 +25,9 @@ pub(crate) async fn fetch<T: Wire>(
     peer: NodeId,
     method: &MethodInfo,
 ) -> Result<T, String> {
-    let mut headers = Headers::new();
-    headers.insert_optional(CODEC_HEADER, CBOR);
-    let request = Request {
-        method: method.wire_id(),
-        key: method.key(),
-        body: Bytes::from_static(NO_ARGUMENTS),
-        headers,
-        term: DeadlineBudget::fixed(Instant::now() + FETCH_TIMEOUT),
-        moved: None,
-        sent: None,
-        leave_if_silent: true,
-        is_paced: false,
-    };
+    let mut request = empty_request(method.wire_id(), method.key(), Instant::now() + FETCH_TIMEOUT);
+    request.body = Bytes::from_static(NO_ARGUMENTS);
+    request.headers.insert_optional(CODEC_HEADER, CBOR);
 
     let body = mesh.call_to(peer, request).await.result.map_err(|error| error.to_string())?;
     codec::decode(&body, Format::Cbor).map_err(|error| error.to_string())

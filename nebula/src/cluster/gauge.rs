@@ -20,7 +20,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
 use super::logic::gauges::{GaugeValues, MAX_GAUGES, MAX_NAME_BYTES, is_valid_name};
-use crate::contract::error::Error;
+use crate::contract::error::impl_into_error;
 
 /// The publish interval grows by this much per cluster member, which limits a node to 100 datagrams
 /// per second until the interval reaches `MAX_INTERVAL`.
@@ -38,20 +38,10 @@ const HEARTBEAT_INTERVALS: u32 = 3;
 pub struct Gauge(Arc<AtomicU64>);
 
 impl Gauge {
-    /// Sets the value. NaN or an infinity [clears](Self::clear) the gauge, so that other nodes never
-    /// see such a value; [`try_set`](Self::try_set) reports it instead.
+    /// Sets the value. NaN or an infinity clears the gauge, so that other nodes see no value.
     #[inline]
     pub fn set(&self, value: f64) {
         self.0.store(value.to_bits(), Relaxed);
-    }
-
-    /// Sets the value, if it is finite.
-    ///
-    /// # Errors
-    ///
-    /// Fails for NaN or an infinity, and keeps the previous value.
-    pub fn try_set(&self, value: f64) -> Result<(), GaugeError> {
-        value.is_finite().then(|| self.set(value)).ok_or(GaugeError::NotFinite(value))
     }
 
     /// Adds to the value, as for a queue length. A gauge without a value starts at zero.
@@ -61,13 +51,8 @@ impl Gauge {
         self.0.try_update(Relaxed, Relaxed, add).discard("`add` returns `Some`");
     }
 
-    /// Removes the value, so that the gauge is missing in snapshots.
-    pub fn clear(&self) {
-        self.set(f64::NAN);
-    }
-
     /// The current value, if there is one.
-    pub fn get(&self) -> Option<f64> {
+    pub(crate) fn get(&self) -> Option<f64> {
         finite(self.0.load(Relaxed))
     }
 }
@@ -91,16 +76,9 @@ pub enum GaugeError {
     /// The node already has 16 other gauges.
     #[error("cannot create gauge `{0}`: a node can have at most {MAX_GAUGES} gauges")]
     TooMany(String),
-    /// The value is NaN or an infinity.
-    #[error("invalid gauge value {0}: it must be finite; use `clear` to remove a value")]
-    NotFinite(f64),
 }
 
-impl From<GaugeError> for Error {
-    fn from(error: GaugeError) -> Self {
-        Self::from_display(&error).with_origin(error)
-    }
-}
+impl_into_error!(GaugeError);
 
 /// The gauges of the local node.
 #[derive(Debug, Default)]

@@ -3,6 +3,9 @@
 //! A [`Topology`] contains the configured nodes, and a [`Nodes`] snapshot contains the live nodes
 //! with their load. A [`Selector`] chooses the nodes that a call may go to, and a
 //! [`Policy`](crate::nodes::Policy) ranks them.
+//!
+//! `live.rs` keeps the view up to date, and `departures/` the table of lost nodes. From both,
+//! `logic/roster.rs` decides which nodes count towards a majority.
 
 pub(crate) mod callers;
 mod cgroup;
@@ -23,7 +26,6 @@ pub use macula_selector::{
     Selector, SelectorFault, SelectorParseError, UnknownInSelector, node, parse, tag,
 };
 
-pub use logic::conflict::TopologyConflict;
 pub use logic::names::{IntoSelector, NodeName, Tag};
 pub use logic::runtime::Runtime;
 pub use logic::snapshot::{NodeFacts, NodeInfo, Nodes, NodesIter};

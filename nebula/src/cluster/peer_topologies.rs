@@ -17,7 +17,7 @@ use futures_util::{FutureExt as _, StreamExt as _, stream};
 use macula::Mesh;
 use macula::identity::NodeId;
 use macula::rpc::admission::Gate;
-use macula::rpc::{self, DeadlineBudget, Handler, HandlerFuture, Headers, Request};
+use macula::rpc::{self, Handler, HandlerFuture};
 use macula::sync::Mutex;
 use nebula_util::collect::CollectMap as _;
 use nebula_util::fnv::method_id;
@@ -26,6 +26,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::{Topology, TopologyHash};
+use crate::contract::payload::reflection::empty_request;
 
 const SERVICE: &str = "nebula.topology";
 const METHOD: &str = "get";
@@ -71,7 +72,8 @@ impl PeerTopologies {
     /// Looks up a topology, and starts to fetch it from its `holders` if that is due.
     pub(crate) fn get(
         &self,
-        (mesh, runtime): (&Mesh, &Handle),
+        mesh: &Mesh,
+        runtime: &Handle,
         hash: TopologyHash,
         holders: Vec<NodeId>,
     ) -> PeerTopology {
@@ -116,21 +118,9 @@ async fn fetch(
         (peer.suspect, !peer.connected)
     });
 
-    let budget = DeadlineBudget::fixed(Instant::now() + FETCH_TIMEOUT);
-    let request_from = |node| {
-        let request = Request {
-            method: method_id(SERVICE, METHOD),
-            key: SIGNATURE_KEY,
-            body: Bytes::new(),
-            headers: Headers::new(),
-            term: budget,
-            moved: None,
-            sent: None,
-            leave_if_silent: true,
-            is_paced: false,
-        };
-        mesh.call_to(node, request)
-    };
+    let deadline = Instant::now() + FETCH_TIMEOUT;
+    let method = method_id(SERVICE, METHOD);
+    let request_from = |node| mesh.call_to(node, empty_request(method, SIGNATURE_KEY, deadline));
 
     let mut responses =
         stream::iter(holders).map(request_from).buffer_unordered(CONCURRENT_REQUESTS);

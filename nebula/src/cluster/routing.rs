@@ -8,7 +8,7 @@ use nebula_util::panics::panic_message;
 use serde::{Deserialize, Serialize};
 
 use super::{IntoSelector, NodeInfo, Selector, VersionRequirement};
-use crate::contract::error::Error;
+use crate::contract::error::impl_into_error;
 
 /// Rules that steer a unicast call towards some of its eligible nodes. Unlike a selector, these
 /// rules exclude no node: the others remain as a fallback.
@@ -137,11 +137,7 @@ impl Share {
 #[error("invalid share {0}: it must be a fraction from 0 to 1, such as 0.05 for 5 %")]
 pub struct ShareError(f64);
 
-impl From<ShareError> for Error {
-    fn from(error: ShareError) -> Self {
-        Self::from_display(&error).with_origin(error)
-    }
-}
+impl_into_error!(ShareError);
 
 #[derive(Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
@@ -157,7 +153,9 @@ impl TryFrom<ShareConfig> for Share {
     fn try_from(ShareConfig { on, version, fraction }: ShareConfig) -> Result<Self, String> {
         let group = match (on, version) {
             (Some(selector), None) => ShareGroup::Nodes(selector),
-            (None, Some(text)) => ShareGroup::Version(text.parse().map_err(|it| format!("{it}"))?),
+            (None, Some(text)) => {
+                ShareGroup::Version(text.parse().map_err(|error| format!("{error}"))?)
+            }
             _ => return Err("a share must have either `on` or `version`".to_owned()),
         };
         Self::checked(group, fraction).map_err(|error| error.to_string())
@@ -168,7 +166,9 @@ impl From<Share> for ShareConfig {
     fn from(Share { group, fraction }: Share) -> Self {
         match group {
             ShareGroup::Nodes(selector) => Self { on: Some(selector), version: None, fraction },
-            ShareGroup::Version(it) => Self { on: None, version: Some(it.to_string()), fraction },
+            ShareGroup::Version(version) => {
+                Self { on: None, version: Some(version.to_string()), fraction }
+            }
         }
     }
 }

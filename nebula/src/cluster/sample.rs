@@ -35,9 +35,9 @@ impl Sampler {
         }
     }
 
-    pub(crate) fn sample(&mut self, in_flight: u32, queued: u32) -> Runtime {
+    pub(crate) fn sample(&mut self, in_flight: u32) -> Runtime {
         match self {
-            Self::Measured(sampler) => sampler.sample(in_flight, queued),
+            Self::Measured(sampler) => sampler.sample(in_flight),
             Self::Constant { started } => Runtime {
                 cpu_permille: 100,
                 memory_used: 1 << 30,
@@ -46,7 +46,6 @@ impl Sampler {
                 workers: 1,
                 parallelism: 1,
                 in_flight,
-                queued,
                 uptime: started.elapsed(),
                 machine: "simulated".into(),
                 version: env!("CARGO_PKG_VERSION").into(),
@@ -112,12 +111,11 @@ impl UsageSampler {
 
     /// Takes a sample, including the current tokio runtime. Outside a runtime, the runtime metrics
     /// are 0. The first sample has no busy time yet.
-    pub(crate) fn sample(&mut self, in_flight: u32, queued: u32) -> Runtime {
+    pub(crate) fn sample(&mut self, in_flight: u32) -> Runtime {
         let now = Instant::now();
         let mut sample = Runtime {
             process_memory: process_memory(),
             in_flight,
-            queued,
             uptime: self.started.elapsed(),
             parallelism: self.parallelism,
             machine: self.machine.clone(),
@@ -195,16 +193,16 @@ mod tests {
     async fn sample_has_all_metrics() {
         // NOD-01
         let mut sampler = UsageSampler::new();
-        let first = sampler.sample(3, 4);
+        let first = sampler.sample(3);
         assert!(first.memory_total > 0 && first.memory_used <= first.memory_total);
         assert!(first.cpu_permille <= 1000);
-        assert_eq!((first.in_flight, first.queued, first.workers), (3, 4, 2));
+        assert_eq!((first.in_flight, first.workers), (3, 2));
         assert_eq!(first.process_memory > 0, cfg!(target_os = "linux"));
         assert_eq!(first.busy_permille, 0, "the first sample has no baseline");
         assert!(first.parallelism > 0 && &*first.version == env!("CARGO_PKG_VERSION"));
 
         let idle: Vec<_> = (0..5).map(|_| tokio::spawn(std::future::pending::<()>())).collect();
-        let second = sampler.sample(0, 0);
+        let second = sampler.sample(0);
         assert!(second.tasks >= first.tasks + 5, "{} after {}", second.tasks, first.tasks);
         assert!(second.uptime >= first.uptime && second.busy_permille <= 1000);
         idle.into_iter().for_each(|task| task.abort());
@@ -214,10 +212,10 @@ mod tests {
     #[test]
     fn sample_has_zero_for_unavailable_metrics() {
         let mut sampler = UsageSampler { system: None, ..UsageSampler::new() };
-        let sample = sampler.sample(1, 2);
+        let sample = sampler.sample(1);
         assert_eq!((sample.cpu_permille, sample.memory_used, sample.memory_total), (0, 0, 0));
         assert_eq!((sample.tasks, sample.workers, sample.busy_permille), (0, 0, 0));
-        assert_eq!((sample.in_flight, sample.queued), (1, 2));
+        assert_eq!(sample.in_flight, 1);
     }
 
     #[test]

@@ -67,7 +67,7 @@ impl TopologyCell {
     pub(crate) fn service(&self) -> macula::rpc::Service {
         let current = Arc::clone(&self.current);
         peer_topologies::service(move || {
-            current.load().as_ref().map(|it| it.encoded.clone()).unwrap_or_default()
+            current.load().as_ref().map(|declared| declared.encoded.clone()).unwrap_or_default()
         })
     }
 

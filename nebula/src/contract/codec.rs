@@ -49,12 +49,12 @@ use bytes::Bytes;
 pub use nebula_codec::Format;
 use nebula_codec::size_limit::count_discarded;
 pub use nebula_codec::wire::Wire;
-use nebula_codec::{drop_deep, shape, wire};
+use nebula_codec::{shape, wire};
 #[cfg(feature = "json")]
 use nebula_schema as schema;
 use nebula_util::panics::catch_panic;
 
-use crate::contract::error::Error;
+use crate::contract::error::impl_into_error;
 
 /// An encoding or decoding error. `Display` gives the reason.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
@@ -72,22 +72,18 @@ impl CodecError {
 
     /// Whether the value can be encoded with [`Format::Cbor`], though not with
     /// [`Format::Postcard`].
-    pub fn needs_field_names(&self) -> bool {
+    pub(crate) fn needs_field_names(&self) -> bool {
         self.needs_names
     }
 
     /// Whether the value is nested so deeply that a normal drop may overflow the stack. Drop it
-    /// with [`drop_nested`].
-    pub fn is_too_deep(&self) -> bool {
+    /// with `nebula_codec::drop_deep`.
+    pub(crate) fn is_too_deep(&self) -> bool {
         self.is_too_deep
     }
 }
 
-impl From<CodecError> for Error {
-    fn from(error: CodecError) -> Self {
-        Self::from_display(&error).with_origin(error)
-    }
-}
+impl_into_error!(CodecError);
 
 /// Encodes a value. It does not check that the value can be decoded again: [`encode_checked`] does.
 ///
@@ -132,7 +128,7 @@ pub fn encode_checked<T: Wire>(value: &T, format: Format) -> Result<Bytes, Codec
 /// # Errors
 ///
 /// As for [`encode`].
-pub fn encode_into<T: Wire>(
+pub(crate) fn encode_into<T: Wire>(
     value: &T,
     format: Format,
     out: &mut Vec<u8>,
@@ -170,7 +166,7 @@ pub(crate) fn check_round_trip<T: Wire>(
     if format == Format::Cbor {
         return decode::<T>(bytes, format)
             .map(drop)
-            .map_err(|it| CodecError::new(decode_error(it)));
+            .map_err(|error| CodecError::new(decode_error(error)));
     }
     let by_position = round_trips::<T>(bytes, format);
     if by_position == Ok(true) {
@@ -339,12 +335,6 @@ pub fn with_schema<T, E: serde::de::Error>(
     }
 }
 
-/// Drops a value of any depth without overflowing the stack. It starts a thread, so use it only for
-/// values that are [too deep](CodecError::is_too_deep).
-pub fn drop_nested<T: Send + 'static>(value: T) {
-    drop_deep(Box::new(value));
-}
-
 #[cfg(test)]
 mod tests {
     use std::collections::HashMap;
@@ -372,7 +362,7 @@ mod tests {
         let value = (0..100_000).fold(Deep(None), |inner, _| Deep(Some(Box::new(inner))));
         let error = encode(&value, Format::Postcard).unwrap_err();
         assert!(error.is_too_deep() && !error.needs_field_names(), "{error}");
-        drop_nested(value);
+        nebula_codec::drop_deep(Box::new(value));
     }
 
     #[test]

@@ -113,11 +113,20 @@ impl std::error::Error for Error {
     }
 }
 
-impl From<Status> for Error {
-    fn from(status: Status) -> Self {
-        Self::from_display(&status).with_origin(status)
-    }
+/// Lets `?` convert these errors. The result has the same message, and [`Error::find`] returns the
+/// original.
+macro_rules! impl_into_error {
+    ($($error:ty),+) => {$(
+        impl From<$error> for $crate::contract::error::Error {
+            fn from(error: $error) -> Self {
+                Self::from_display(&error).with_origin(error)
+            }
+        }
+    )+};
 }
+pub(crate) use impl_into_error;
+
+impl_into_error!(BadServiceName, ExtendError, Status, std::env::VarError);
 
 /// An internal error: the kind of the original error is lost.
 impl IntoStatus for Error {
@@ -134,24 +143,6 @@ impl From<AddrParseError> for Error {
              names are not resolved"
         ))
         .caused_by(error)
-    }
-}
-
-impl From<BadServiceName> for Error {
-    fn from(error: BadServiceName) -> Self {
-        Self::from_display(&error).with_origin(error)
-    }
-}
-
-impl From<ExtendError> for Error {
-    fn from(error: ExtendError) -> Self {
-        Self::from_display(&error).with_origin(error)
-    }
-}
-
-impl From<std::env::VarError> for Error {
-    fn from(error: std::env::VarError) -> Self {
-        Self::from_display(&error).with_origin(error)
     }
 }
 

@@ -1,5 +1,8 @@
 //! What a caller and a provider share: the description of a service, the context and the
 //! payload of a call, and errors.
+//!
+//! The parts import only downwards in this order: `payload`, `codec` and `remote_error`, `error`,
+//! `status`, `context`, `info`, `wire_keys`.
 
 pub mod codec;
 pub(crate) mod context;

@@ -22,13 +22,14 @@ use crate::observe::running::RunningSummary;
 pub(super) fn served_calls(node: &Node) -> (Duration, Vec<MethodReport>) {
     let (window, finished) = node.work().calls.recently_served(node.mesh().served_calls());
     let mut running = running_calls(node);
-    let mut methods = Vec::from_iter(finished.into_iter().map(|it| {
-        let running = running.remove(&(it.service.clone(), it.method.clone()));
-        (it.service, it.method, it.counts, running.unwrap_or_default())
+    let mut methods = Vec::from_iter(finished.into_iter().map(|calls| {
+        let running = running.remove(&(calls.service.clone(), calls.method.clone()));
+        (calls.service, calls.method, calls.counts, running.unwrap_or_default())
     }));
     let only_running = running.into_iter();
     methods.extend(
-        only_running.map(|((service, method), it)| (service, method, Default::default(), it)),
+        only_running
+            .map(|((service, method), running)| (service, method, Default::default(), running)),
     );
     let methods = methods.into_iter().map(|(service, method, counts, running)| MethodReport {
         service,
@@ -49,7 +50,7 @@ pub(super) fn served_calls(node: &Node) -> (Duration, Vec<MethodReport>) {
 fn running_calls(node: &Node) -> BTreeMap<(String, String), RunningSummary> {
     let mut methods = BTreeMap::new();
     let services = node.calling_node().slots.all().into_iter();
-    for served in services.filter(|it| !is_internal_service(it.info().service_name())) {
+    for served in services.filter(|served| !is_internal_service(served.info().service_name())) {
         for info in served.info().methods() {
             let Some(meter) = served.activity().get(info.position()) else { continue };
             let mut summary = meter.running(Instant::now());

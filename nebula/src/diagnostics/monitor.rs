@@ -1,13 +1,13 @@
 //! Feeds node and cluster state into the node's history and metrics.
 //!
-//! The node's refresh loop (`cluster/live.rs`) calls the monitor at two points:
+//! The node's refresh loop (`cluster/live/refresh.rs`) calls the monitor at two points:
 //!
 //! - `on_sample`, once a second or less often on an idle leaf. The monitor completes the *sample*,
 //!   the load statistics that the node shares with its peers, and does the periodic upkeep of the
 //!   routers and the work log.
 //! - `on_refresh`, with each new snapshot of the cluster.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -104,7 +104,8 @@ impl NodeMonitor {
     /// Adds the sample to the history, and fills in the fields that it carries for other nodes.
     fn record_sample(&mut self, mesh: &Mesh, sample: &mut Runtime) {
         let history = &self.parts.history;
-        history.metrics.lock().add(sample, mesh.view().nodes().len(), history.started_at.elapsed());
+        let uptime = self.parts.live.started_at.elapsed();
+        history.metrics.lock().add(sample, mesh.view().nodes().len(), uptime);
         sample.is_drained = history.is_drained();
         sample.departures_digest = self.departures.digest();
 
@@ -139,9 +140,8 @@ impl NodeMonitor {
         self.sampled_at = now;
         self.remote_calls = remote;
 
-        // Add their method errors. The same pass collects the running calls for the gauges.
+        // Add their method errors.
         let table = &self.parts.work.calls;
-        let mut running = BTreeMap::new();
         for served in self.application_services() {
             let service = served.info().service_name();
             for info in served.info().methods() {
@@ -150,17 +150,10 @@ impl NodeMonitor {
                 counts.errors = meter.map_or(0, |meter| meter.take_remote_errors());
                 calls.errors += counts.errors;
                 table.add_served(service, info.method_name(), &counts);
-
-                let mut summary = meter.map(|meter| meter.running(now)).unwrap_or_default();
-                // A stream may run for days, so its age does not indicate a stuck call.
-                if info.has_streams() {
-                    summary.oldest = Duration::ZERO;
-                }
-                running.insert((service, info.method_name()), summary);
             }
         }
         #[cfg(feature = "metrics")]
-        self.metrics.methods.set_running(&running);
+        self.metrics.methods.set_running(self.application_services(), now);
 
         // Add the local calls. The table also has the outcomes of all outgoing calls.
         table.flush(now, |_service, _method, flushed| {

@@ -85,7 +85,8 @@ pub(crate) fn quorums(node: &Node) -> Vec<QuorumReport> {
 pub fn machine_with_majority(
     nodes: &Nodes,
     members: &[String],
-    (required, total): (usize, usize),
+    required: usize,
+    total: usize,
 ) -> Option<String> {
     let mut by_machine = BTreeMap::<_, usize>::new();
     let members = BTreeSet::from_iter(members.iter().map(String::as_str));
@@ -138,7 +139,7 @@ fn report(
         // provider.
         let counts_voters = threshold == QuorumRule::Majority || plan.topology.is_some();
         let live = if counts_voters { &roster.nodes.voters } else { &providers };
-        let failing = failing_members(live, (service, name), calls);
+        let failing = failing_members(live, service, name, calls);
         let mut names = Vec::from_iter(live.iter().map(|node| node.name.to_string()));
         names.dedup();
         let members = roster.nodes.total.max(names.len());
@@ -173,7 +174,8 @@ fn report(
 /// a rejection counts only while another member succeeds, because the request may be at fault.
 fn failing_members<'m>(
     members: &'m [NodeRef],
-    (service, method): (&str, &str),
+    service: &str,
+    method: &str,
     calls: &[OutgoingCalls],
 ) -> BTreeSet<&'m str> {
     let calls =
@@ -220,7 +222,7 @@ mod tests {
             NodeInfo::new(NodeFacts { runtime, ..facts })
         });
         let members = ["n0", "n1", "n2"].map(String::from);
-        machine_with_majority(&Nodes::new(nodes.collect()), &members, (required, 3))
+        machine_with_majority(&Nodes::new(nodes.collect()), &members, required, 3)
     }
 
     #[test]

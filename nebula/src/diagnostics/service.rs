@@ -3,9 +3,8 @@
 //! The methods are documented in `contract.rs`. The service exists before its node has started and
 //! after it is dropped, and then returns empty replies.
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use crate::serve::supervisor::lifecycle::ServiceState;
 use futures_util::StreamExt as _;
@@ -52,7 +51,7 @@ impl DiagnosticsService {
 impl NodeDiagnostics for DiagnosticsService {
     async fn report(&self, cx: &Context) -> NodeReport {
         // The node is absent only during startup and shutdown.
-        self.node().map_or_else(NodeReport::empty, |node| redacted(report(&node), &node, cx))
+        self.node().map_or_else(NodeReport::default, |node| redacted(report(&node), &node, cx))
     }
 
     #[cfg(feature = "events")]
@@ -148,33 +147,6 @@ fn redacted(mut report: NodeReport, node: &Node, cx: &Context) -> NodeReport {
     report
 }
 
-impl NodeReport {
-    fn empty() -> Self {
-        Self {
-            time: SystemTime::now(),
-            window: Duration::ZERO,
-            methods: Vec::new(),
-            refused_calls: BTreeMap::new(),
-            failed_calls: Vec::new(),
-            refused_peers: Vec::new(),
-            events: Vec::new(),
-            problems: Vec::new(),
-            contract_conflicts: Vec::new(),
-            incidents: Vec::new(),
-            services: Vec::new(),
-            through: None,
-            outgoing: Vec::new(),
-            outgoing_window: Duration::ZERO,
-            unreachable: Vec::new(),
-            trust: None,
-            hub: None,
-            work: Vec::new(),
-            omitted_work: 0,
-            quorums: Vec::new(),
-        }
-    }
-}
-
 /// This node's recent activity.
 pub(super) fn report(node: &Node) -> NodeReport {
     let (window, methods) = served_calls(node);
@@ -212,7 +184,7 @@ pub(super) fn report(node: &Node) -> NodeReport {
             .check_contracts(node.mesh(), &node.calling_node().contracts),
         incidents,
         services: exported_services(node).map(|service| report_service(node, &service)).collect(),
-        ..NodeReport::empty()
+        ..NodeReport::default()
     };
     node.features().for_each(|feature| feature.report(node, &mut report));
     report

@@ -40,7 +40,7 @@ impl ClusterHandle<'_> {
     ///
     /// ```
     /// # fn example(node: &nebula::Node) {
-    /// for down in node.cluster().known_nodes().iter().filter(|it| !it.connected()) {
+    /// for down in node.cluster().known_nodes().iter().filter(|peer| !peer.connected()) {
     ///     println!("{} was last seen {:?} ago", down.name(), down.last_seen());
     /// }
     /// # }
@@ -69,7 +69,7 @@ impl ClusterHandle<'_> {
     /// # use std::time::Duration;
     /// # async fn example(node: &nebula::Node) {
     /// let stale = node.cluster().refresh_nodes(Duration::from_secs(1)).await;
-    /// let free: f64 = node.nodes().iter().filter_map(|it| it.gauge("gpu_free_mb")).sum();
+    /// let free: f64 = node.nodes().iter().filter_map(|peer| peer.gauge("gpu_free_mb")).sum();
     /// println!("{free} MB are free; {} nodes did not answer", stale.len());
     /// # }
     /// ```

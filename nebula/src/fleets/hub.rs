@@ -99,11 +99,11 @@ impl HubService {
 
     pub(super) fn start(&self, node: &Node, locations: &Arc<Locations>) {
         let calling_node = node.calling_node();
-        let history = Arc::clone(&node.shared.history);
+        let departures = Arc::clone(&node.live().departures);
         locations
             .roster
             .missed
-            .get_or_init(|| Box::new(move || history.departure_table.lock().missed_with_tag(HUB)));
+            .get_or_init(|| Box::new(move || departures.lock().missed_with_tag(HUB)));
 
         let (forward_name, ..) = METHODS[0];
         let is_last_hop = false;

@@ -54,7 +54,7 @@ fn why_cut_off(node: &Node) -> Option<&'static str> {
 
 /// The live and the lost members, unless none is lost.
 fn sides(node: &Node) -> Option<(Side, Side)> {
-    let lost: Vec<_> = (node.history().departure_table.lock().with_times())
+    let lost: Vec<_> = (node.live().departures.lock().with_times())
         .filter(|(departure, _)| departure.may_still_run())
         .map(|(departure, at)| Loss { is_hub: departure.tags.iter().any(|tag| tag == HUB), at })
         .collect();

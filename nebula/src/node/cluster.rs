@@ -187,7 +187,7 @@ impl ClusterHandle<'_> {
         // The request is addressed to a method, and the access policy may grant only some.
         let is_denied = |method| {
             let needed = self.0.mesh().permission_to_call(service, method);
-            needed.is_some_and(|it| !self.0.mesh().is_granted(self.0.id(), it))
+            needed.is_some_and(|needed| !self.0.mesh().is_granted(self.0.id(), needed))
         };
         let methods = instances.iter().flat_map(|instance| &instance.methods);
         let method = methods.min_by_key(|method| is_denied(&method.name));

@@ -104,7 +104,7 @@ async fn resume_services(node: &Node) -> Vec<String> {
 /// The application's services that other nodes can call, including those that are not running.
 pub(crate) fn exported_services(node: &Node) -> impl Iterator<Item = ServiceHandle> {
     node.local_services().into_iter().filter(|service| {
-        let is_global = node.served(service.name()).is_none_or(|it| it.info().is_global());
+        let is_global = node.served(service.name()).is_none_or(|served| served.info().is_global());
         is_global && !is_internal_service(service.name())
     })
 }

@@ -82,7 +82,8 @@ fn is_denied(node: &Node, service: &ServiceHandle) -> bool {
 }
 
 fn must_be_unique(node: &Node, service: &ServiceHandle) -> bool {
-    service.is_singleton() || node.served(service.name()).is_some_and(|it| it.info().is_keyed())
+    service.is_singleton()
+        || node.served(service.name()).is_some_and(|served| served.info().is_keyed())
 }
 
 fn stop(service: &ServiceHandle, reason: &'static str) -> Option<(DesiredState, &'static str)> {

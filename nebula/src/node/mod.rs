@@ -1,4 +1,7 @@
 //! The handle of a running node: [`Node`].
+//!
+//! `feature.rs` is the interface of the optional parts. `drain.rs` takes the node out of rotation,
+//! and `exclusion.rs` stops what it may no longer run. The other files add methods to the handle.
 
 mod client;
 pub(crate) mod cluster;

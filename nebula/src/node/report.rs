@@ -16,6 +16,7 @@ use crate::observe::report::WorkReport;
 /// A node's recent activity.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
+#[serde(default)]
 pub struct NodeReport {
     /// The node's wall-clock time when it replied.
     pub time: SystemTime,
@@ -60,6 +61,33 @@ pub struct NodeReport {
     pub omitted_work: usize,
     /// Up to 64 quorums, those with the least tolerance first.
     pub quorums: Vec<QuorumReport>,
+}
+
+impl Default for NodeReport {
+    fn default() -> Self {
+        Self {
+            time: SystemTime::now(),
+            window: Duration::ZERO,
+            methods: Vec::new(),
+            refused_calls: BTreeMap::new(),
+            failed_calls: Vec::new(),
+            refused_peers: Vec::new(),
+            events: Vec::new(),
+            problems: Vec::new(),
+            contract_conflicts: Vec::new(),
+            incidents: Vec::new(),
+            services: Vec::new(),
+            through: None,
+            outgoing: Vec::new(),
+            outgoing_window: Duration::ZERO,
+            unreachable: Vec::new(),
+            trust: None,
+            hub: None,
+            work: Vec::new(),
+            omitted_work: 0,
+            quorums: Vec::new(),
+        }
+    }
 }
 
 /// A quorum as one node would count it now: one that the node has called in the last day, or the
@@ -113,8 +141,9 @@ impl QuorumReport {
 }
 
 /// A service of a node.
-#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
+#[serde(default)]
 pub struct ServiceReport {
     /// The service name.
     pub name: String,
@@ -142,8 +171,9 @@ pub struct ServiceReport {
 }
 
 /// Statistics of the calls that a method has served.
-#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
+#[serde(default)]
 pub struct MethodReport {
     /// The name of the service.
     pub service: String,

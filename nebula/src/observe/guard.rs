@@ -78,7 +78,7 @@ impl WorkMeter {
                 parent_id = parent.as_ref().map(|parent| display(parent.span_hex())),
                 outcome = Empty,
                 http.request.method = Empty,
-                http.route = self.name().split_once(' ').filter(|_| is_http).map(|it| it.1),
+                http.route = self.name().split_once(' ').filter(|_| is_http).map(|(_, route)| route),
                 http.response.status_code = Empty,
                 otel.status_code = Empty,
                 otel.status_description = Empty,

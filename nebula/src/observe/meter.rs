@@ -241,7 +241,12 @@ impl WorkMeter {
 
     /// The outcomes in the window that was just closed.
     pub(crate) fn last_outcomes(&self) -> BTreeMap<WorkOutcome, u64> {
-        self.state.lock().series.last_window().map(|it| it.outcomes.clone()).unwrap_or_default()
+        self.state
+            .lock()
+            .series
+            .last_window()
+            .map(|window| window.outcomes.clone())
+            .unwrap_or_default()
     }
 
     /// Returns `None` for idle work.

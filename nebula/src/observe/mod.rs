@@ -9,7 +9,7 @@
 //!
 //! Limits: 2,048 names and 2,048 samples per node. A report lists 512 names.
 
-// Control flow: calls report through `service/activity.rs`, and all other work through a
+// Control flow: calls report through `serve/execution/activity.rs`, and all other work through a
 // `WorkGuard`. A unary call that succeeds costs nothing here, because the mesh and the client count
 // it anyway: `diagnostics/monitor.rs` supplies their totals when it closes a window.
 
@@ -126,7 +126,9 @@ impl WorkLog {
     /// Returns the samples and the running units with this name, or in this trace, newest first.
     pub(crate) fn samples(&self, name: Option<&str>, trace_id: Option<&str>) -> WorkSamples {
         let mut found = self.samples.lock().find(name, trace_id);
-        for meter in self.meters().iter().filter(|it| name.is_none_or(|name| name == it.name())) {
+        for meter in
+            self.meters().iter().filter(|meter| name.is_none_or(|name| name == meter.name()))
+        {
             found.samples.extend(meter.running_samples(trace_id, Instant::now()));
         }
         found.samples.sort_by_key(|sample| Reverse((sample.is_running(), sample.start)));

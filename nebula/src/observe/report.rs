@@ -129,8 +129,7 @@ pub struct WorkCounts {
     pub active: Duration,
     /// Units that returned no error.
     pub succeeded: u64,
-    /// Errors with the [status](crate::Status) 404, and errors without a status that say "not
-    /// found" or `NotFound`.
+    /// Errors with the [status](crate::Status) 404.
     pub not_found: u64,
     /// Errors with another status below 500.
     pub client_errors: u64,

@@ -109,13 +109,14 @@ impl WorkReport {
             return false;
         }
 
-        let since_success = reports.iter().filter_map(|it| it.since_success).min();
+        let since_success = reports.iter().filter_map(|report| report.since_success).min();
 
         // Count only the units since the last success on any node. If a node's streak began before
         // that success, its recent units stand in for it, provided that they all came later.
         let streaks = Vec::from_iter(reports.iter().filter_map(|report| {
             let is_after_success = |counts: &&WorkCounts| {
-                report.streak.finished() > 0 && since_success.is_none_or(|it| counts.window <= it)
+                report.streak.finished() > 0
+                    && since_success.is_none_or(|since| counts.window <= since)
             };
             [&report.streak, &report.recent].into_iter().find(is_after_success)
         }));
@@ -123,33 +124,37 @@ impl WorkReport {
             streaks.iter().map(|streak| count(streak)).fold(0, u64::saturating_add)
         };
 
-        let is_periodic = reports.iter().any(|it| it.kind == WorkKind::Periodic);
+        let is_periodic = reports.iter().any(|report| report.kind == WorkKind::Periodic);
         let min_failures = if is_periodic { MIN_FAILURES } else { MIN_STREAK_FAILURES };
         // A call that reaches some of its nodes has not stopped, as while one of them is drained.
-        let partial = total(|it| it.failures.get(PARTIAL).copied().unwrap_or(0));
+        let partial = total(|counts| counts.failures.get(PARTIAL).copied().unwrap_or(0));
         let failures = total(WorkCounts::failed).saturating_sub(partial);
         let mostly_fails = failures >= min_failures.max(total(WorkCounts::finished) / 2);
-        let has_unusual_errors = total(|it| it.errors) >= MIN_STREAK_ERRORS
-            && reports.iter().any(|it| it.baseline.mostly_succeeds());
+        let has_unusual_errors = total(|counts| counts.errors) >= MIN_STREAK_ERRORS
+            && reports.iter().any(|report| report.baseline.mostly_succeeds());
         let keeps_failing = mostly_fails || has_unusual_errors;
-        let is_lasting = reports.iter().any(|it| it.streak.window >= MIN_STREAK_TIME)
-            && since_success.is_none_or(|it| it >= MIN_STREAK_TIME);
+        let is_lasting = reports.iter().any(|report| report.streak.window >= MIN_STREAK_TIME)
+            && since_success.is_none_or(|since| since >= MIN_STREAK_TIME);
 
-        let is_blocked = since_success.is_some_and(|it| it >= MIN_BLOCKED_TIME)
-            && reports.iter().any(|it| it.is_stuck() && it.oldest_running >= MIN_BLOCKED_TIME)
-            && reports.iter().any(|it| it.oldest_waiting >= MIN_BACKLOG_AGE);
+        let is_blocked = since_success.is_some_and(|since| since >= MIN_BLOCKED_TIME)
+            && reports
+                .iter()
+                .any(|report| report.is_stuck() && report.oldest_running >= MIN_BLOCKED_TIME)
+            && reports.iter().any(|report| report.oldest_waiting >= MIN_BACKLOG_AGE);
         (keeps_failing && is_lasting) || is_blocked
     }
 
     /// Whether work that arrived steadily for at least a minute has not arrived for 30 s, or has
     /// dropped to a fifth of a rate of at least one per second, given the reports of all its nodes.
     pub fn has_gone_quiet(reports: &[&Self]) -> bool {
-        let baselines = reports.iter().map(|it| &it.baseline).filter(|it| it.is_steady());
+        let baselines =
+            reports.iter().map(|report| &report.baseline).filter(|report| report.is_steady());
         let usual: f64 = baselines.map(WorkCounts::rate).sum();
-        let is_idle = reports.iter().all(|it| it.recent.active.is_zero() && it.running == 0);
+        let is_idle =
+            reports.iter().all(|report| report.recent.active.is_zero() && report.running == 0);
         let has_ceased = is_idle && usual > 0.0;
-        let rate: f64 = reports.iter().map(|it| it.recent.rate()).sum();
-        reports.iter().all(|it| it.backlog == 0) && (has_ceased || has_dropped(rate, usual))
+        let rate: f64 = reports.iter().map(|report| report.recent.rate()).sum();
+        reports.iter().all(|report| report.backlog == 0) && (has_ceased || has_dropped(rate, usual))
     }
 
     /// Whether "not found" and client errors have tripled their share of steady work, and raised it
@@ -162,18 +167,21 @@ impl WorkReport {
     /// given the reports of all its nodes.
     pub fn has_surged(reports: &[&Self]) -> bool {
         // A restarted node has no baseline yet, so its calls would look like a surge.
-        let steady = reports.iter().filter(|it| it.baseline.is_steady());
-        let rate: f64 = steady.clone().map(|it| it.recent.rate()).sum();
-        let usual: f64 = steady.map(|it| it.baseline.rate()).sum();
+        let steady = reports.iter().filter(|report| report.baseline.is_steady());
+        let rate: f64 = steady.clone().map(|report| report.recent.rate()).sum();
+        let usual: f64 = steady.map(|report| report.baseline.rate()).sum();
         rate >= MIN_SURGE_PER_SECOND.max(SURGE_FACTOR * usual)
     }
 
     /// The actor key that at least three of the failed `examples` share.
     pub fn failing_key(&self) -> Option<&str> {
-        let failed = self.examples.iter().filter(|it| it.has_failed && it.kind == WorkKind::Actor);
+        let failed = self
+            .examples
+            .iter()
+            .filter(|example| example.has_failed && example.kind == WorkKind::Actor);
         let keys = failed.filter_map(|example| example.key.as_deref());
         let is_frequent =
-            |key: &&str| keys.clone().filter(|it| it == key).count() as u64 >= MIN_FAILURES;
+            |key: &&str| keys.clone().filter(|other| other == key).count() as u64 >= MIN_FAILURES;
         // A report has at most four failures, so a key that three share is among the first two.
         keys.clone().take(2).find(is_frequent)
     }
@@ -200,7 +208,7 @@ impl WorkReport {
         let is_frequent = failed >= MIN_FAILURES
             && (self.recent.share(failed) >= MIN_FAILURE_SHARE || self.failing_key().is_some());
         let min_streak = if self.kind == WorkKind::Periodic { 1 } else { MIN_FAILURES };
-        let is_ongoing = self.since_failure.is_some_and(|it| it <= RECOVERY_TIME);
+        let is_ongoing = self.since_failure.is_some_and(|since| since <= RECOVERY_TIME);
         let is_streak_failing = self.streak.failed() >= min_streak.max(self.streak.finished() / 2);
         (is_frequent && is_ongoing) || is_streak_failing
     }
@@ -287,7 +295,7 @@ impl WorkCounts {
     }
 
     pub(super) fn has_more_routine_errors_than(&self, baseline: &Self) -> bool {
-        let count = |it: &Self| it.not_found.saturating_add(it.client_errors);
+        let count = |counts: &Self| counts.not_found.saturating_add(counts.client_errors);
         let usual = baseline.share(count(baseline));
         // A few errors are discounted as chance.
         let share = self.share(count(self).saturating_sub(MIN_STREAK_FAILURES));

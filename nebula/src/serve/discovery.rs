@@ -21,8 +21,7 @@ use macula::identity::NodeId;
 use macula::text::Safe;
 use tokio::sync::watch;
 
-use crate::cluster::VersionRequirement;
-use crate::contract::error::Error;
+use crate::contract::error::impl_into_error;
 use crate::contract::info::ServiceInfo;
 use crate::contract::info::method::SignatureKey;
 use crate::contract::wire_keys::MODULE_METADATA;
@@ -68,11 +67,6 @@ impl ServiceInstance {
     /// The instance's state. Always [`Running`](ServiceState::Running) for a remote instance.
     pub fn running(&self) -> ServiceState {
         self.status.as_ref().map_or(ServiceState::Running, |status| status.running)
-    }
-
-    /// Whether the instance's version satisfies the requirement.
-    pub fn meets(&self, requirement: &VersionRequirement) -> bool {
-        requirement.takes(&self.version)
     }
 
     /// The method with this wire name.
@@ -168,11 +162,6 @@ impl<T: PartialEq> DiscoveryWatch<T> {
         Self { read: Box::new(read), changes, last: None }
     }
 
-    /// The current value.
-    pub fn now(&self) -> T {
-        (self.read)().0
-    }
-
     /// Returns the current value on the first call. Later calls wait until the value differs from
     /// the last one returned.
     ///
@@ -255,11 +244,7 @@ impl fmt::Display for MissingServices {
 
 impl std::error::Error for MissingServices {}
 
-impl From<MissingServices> for Error {
-    fn from(error: MissingServices) -> Self {
-        Self::from_display(&error).with_origin(error)
-    }
-}
+impl_into_error!(MissingServices);
 
 #[cfg(test)]
 mod tests {
@@ -296,7 +281,6 @@ mod tests {
         assert_eq!(shown.method("find").unwrap().key, SignatureKey::from_bytes([7; 8]));
         assert!(shown.method("put").is_none());
         assert_eq!((shown.running(), shown.status.is_none()), (ServiceState::Running, true));
-        assert!(shown.meets(&">=1.2".parse().unwrap()) && !shown.meets(&"^2".parse().unwrap()));
         record.services[0].started = u64::MAX;
         let shown = ServiceInstance::from_record(&record, &record.services[0], false);
         assert!(shown.started >= SystemTime::UNIX_EPOCH);

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use crate::serve::supervisor::lifecycle::ServiceStatus;
-use futures_util::stream::{self, Stream};
 use macula::directory::NodeRecord;
 use macula::identity::NodeId;
 use macula::sync::Mutex;
@@ -142,13 +141,6 @@ impl Events {
                 },
             }
         }
-    }
-
-    /// Converts the events into a stream.
-    ///
-    /// Reading the stream is cancel safe: a dropped `next()` loses no item.
-    pub fn into_stream(self) -> impl Stream<Item = NodeEvent> + Send {
-        stream::unfold(self, async |mut events| Some((events.next().await?, events)))
     }
 }
 

@@ -1,8 +1,8 @@
 //! Runs the services of a node: their handlers, plugins and lifecycle.
 //!
-//! An implementation is type-erased, and its methods are started by index ([`serve`]). The values
-//! of a call come from a caller in this process, or are decoded for a caller on another node
-//! ([`exported`]). In both cases [`running`] executes the call.
+//! An implementation is type-erased, and its methods are started by index (`dispatch.rs`). The
+//! values of a call come from a caller in this process, or are decoded for a caller on another node
+//! (`remote/`). In both cases `admission/` decides whether the call runs, and `execution/` runs it.
 
 pub(crate) mod admission;
 pub(crate) mod describe;

@@ -273,33 +273,32 @@ impl ServedService {
 
     /// Waits until the service is closed, or restricted to nested calls.
     pub(crate) async fn closed(&self) {
-        self.wait_for_any_flag(CLOSED | NESTED_ONLY).await;
+        self.wait_until(|| self.is_closing()).await;
     }
 
     /// Like [`closed`](Self::closed), or until a withdrawal begins, which may wait for the caller.
     pub(crate) async fn closed_or_withdrawn(&self) {
-        loop {
-            let closing = self.core.closing.notified();
-            if self.is_withdrawn() || self.core.closed.load(SeqCst) & (CLOSED | NESTED_ONLY) != 0 {
-                return;
-            }
-            closing.await;
-        }
+        self.wait_until(|| self.is_withdrawn() || self.is_closing()).await;
     }
 
     /// Waits until the service is closed for nested calls too.
     pub(crate) async fn fully_closed(&self) {
-        self.wait_for_any_flag(CLOSED).await;
+        self.wait_until(|| self.is_fully_closed()).await;
     }
 
-    async fn wait_for_any_flag(&self, flags: u8) {
+    /// Waits for a condition on the flags that close or withdraw the service.
+    async fn wait_until(&self, holds: impl Fn() -> bool) {
         loop {
             let closing = self.core.closing.notified();
-            if self.core.closed.load(SeqCst) & flags != 0 {
+            if holds() {
                 return;
             }
             closing.await;
         }
+    }
+
+    fn is_closing(&self) -> bool {
+        self.core.closed.load(SeqCst) & (CLOSED | NESTED_ONLY) != 0
     }
 
     /// Accepts calls again.

@@ -27,7 +27,6 @@ use crate::serve::events::ServiceEventBus;
 pub(crate) struct ServingNode {
     pub(crate) mesh: Mesh,
     pub(crate) live: Arc<LiveCluster>,
-    pub(crate) started_at: Instant,
     /// The slots in which calls look up the services.
     pub(crate) slots: Arc<ServiceSlots>,
     /// The contracts of services and clients.

@@ -268,7 +268,8 @@ impl<S: ExchangeProtocol> ObjectHub<S> {
     pub(super) async fn replicate(
         self: Arc<Self>,
         node: Node,
-        (name, service): (&str, Service),
+        name: &str,
+        service: Service,
         run: u64,
         client: impl PeerClient<S>,
     ) {

@@ -1,4 +1,5 @@
 use std::fmt;
+use std::mem::DropGuard;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -203,7 +204,7 @@ impl Cluster {
     /// Simulates a process crash: other nodes are not notified, the node's connections are lost,
     /// and its handlers are dropped at their next await. Does nothing if the node has stopped.
     pub fn kill(&self, node: &TestNode) {
-        let running = self.machine(node, |it| it.node.take().or(it.draining.take()));
+        let running = self.machine(node, |machine| machine.node.take().or(machine.draining.take()));
         if let Some(running) = running {
             // Disconnect before the crash, so that no connection is closed gracefully.
             self.network().unplug(self.addr(node));
@@ -235,7 +236,9 @@ impl Cluster {
             };
             // After a kill, the address may belong to a successor.
             if shared
-                .machine(machine_index, |it| it.draining.take_if(|_| it.incarnation == incarnation))
+                .machine(machine_index, |machine| {
+                    machine.draining.take_if(|_| machine.incarnation == incarnation)
+                })
                 .is_some()
             {
                 // The address can be used again, even if packets are still in transit.
@@ -354,11 +357,16 @@ impl SimulatedCluster {
                 )
             };
             let node = builder.start().await?;
-            let mut shutdown_guard = ShutdownOnDrop(Some(node.clone()));
+
+            // A node whose start hook fails, or is cancelled, must not keep running.
+            let shutdown_guard = DropGuard::new(node.clone(), |node| {
+                node.clone().runtime().spawn(Box::pin(async move { node.shutdown().await }));
+            });
             for setup in self.machine(machine_index, |machine| machine.start_hooks.clone()) {
                 setup(node.clone()).await?;
             }
-            shutdown_guard.0 = None;
+            DropGuard::dismiss(shutdown_guard);
+
             self.machine(machine_index, |machine| machine.node = Some(node.clone()));
             self.notify();
             Ok(TestNode { node, machine_index, shared: self.clone() })
@@ -396,17 +404,6 @@ impl SimulatedCluster {
 
     fn notify(&self) {
         self.changed.send_replace(());
-    }
-}
-
-/// Stops a node whose start hooks have failed or were cancelled.
-struct ShutdownOnDrop(Option<Node>);
-
-impl Drop for ShutdownOnDrop {
-    fn drop(&mut self) {
-        if let Some(node) = self.0.take() {
-            node.clone().runtime().spawn(Box::pin(async move { node.shutdown().await }));
-        }
     }
 }
 

@@ -105,7 +105,9 @@ async fn trace_header_that_is_too_long_to_propagate_is_logged_once() {
     let state = Vec::from_iter((0..6).map(|at| format!("k{at}={}", "v".repeat(200)))).join(",");
     for _ in 0..3 {
         let call = front.ask("tracestate".into(), None).header("tracestate", &state);
-        let seen = call.header("traceparent", TraceContext::root(|| 7).to_string()).await;
+        let seen = call
+            .header("traceparent", "00-00000000000000070000000000000007-0000000000000007-03")
+            .await;
         assert_eq!(seen, Ok(None));
     }
     assert_eq!(log.lines("tracestate").len(), 1);

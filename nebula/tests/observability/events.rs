@@ -3,7 +3,6 @@
 use std::assert_matches;
 use std::time::Duration;
 
-use futures_util::StreamExt;
 use nebula::nodes::{Events, NodeEvent};
 use nebula::server::{DesiredState, ServiceEvent, ServiceState};
 use tokio::time::timeout;
@@ -30,7 +29,7 @@ async fn next_service_event(events: &mut Events) -> ServiceEvent {
 async fn each_status_change_of_a_service_is_one_event() {
     let mut site = Site::new();
     let node = site.node("first").await;
-    let (mut events, stream) = (node.events(), node.events().into_stream());
+    let (mut events, mut unread) = (node.events(), node.events());
     let service = node.serve::<InnerClient>(InnerHandler).await.unwrap();
     service.pause("night").await.unwrap();
     let mut before = None;
@@ -57,7 +56,10 @@ async fn each_status_change_of_a_service_is_one_event() {
     let Some(NodeEvent::Service(last)) = last else { panic!("{last:?}") };
     assert_eq!(last.new.running, ServiceState::Stopped);
     assert!(last.to_string().starts_with("Inner: stopped"), "{last}");
-    let all: Vec<_> = stream.collect().await;
+    let mut all = Vec::new();
+    while let Some(event) = unread.next().await {
+        all.push(event);
+    }
     assert!(all.len() >= 4, "{all:?}");
     assert!(node.events().next().await.is_none(), "a stopped node has no events");
 }

@@ -74,7 +74,7 @@ async fn try_start_returns_the_error_of_a_node() {
     assert!(refused.unwrap_err().to_string().contains("do not match the topology"));
     let db = cluster.node("db").tag("db").with(|node| node.topology(topology));
     let db = db.try_start().await.unwrap();
-    assert_eq!(db.topology().unwrap().len(), 1);
+    assert_eq!(db.topology().unwrap().names().count(), 1);
     let service = nebula::Service::new(Book::new());
     let refused = cluster.node("web").with(|node| node.serve(service)).try_start().await;
     assert!(refused.unwrap_err().to_string().contains("`node.serve(service)`"));

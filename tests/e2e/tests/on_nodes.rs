@@ -116,6 +116,6 @@ fn macro_accepts_tokens_from_another_macro() {
 fn roles_macro_lists_which_roles_the_build_contains() {
     const ROLES: Roles = roles![db, "web"];
     assert_eq!(ROLES, Roles::new(&[("db", true), ("web", false)]));
-    assert!(ROLES.carries("db") && !ROLES.carries("web") && !ROLES.carries("other"));
-    assert!(!ROLES.is_whole() && roles![crate = nebula; db].is_whole());
+    assert!(ROLES.carried().eq(["db"]));
+    assert!(roles![crate = nebula; db].carried().eq(["db"]));
 }

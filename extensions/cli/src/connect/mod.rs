@@ -9,8 +9,8 @@ mod target;
 use std::net::{Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
-use nebula::extend::diagnostics::IncidentKind;
 use nebula::extend::NodeExt as _;
+use nebula::extend::diagnostics::IncidentKind;
 use nebula::extend::settings::{CookieError, local_realms};
 use nebula::extend::util::Discard as _;
 use nebula::nodes::StartError;

@@ -4,7 +4,9 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use nebula::extend::diagnostics::{FailureCause, NodeReport, Symptom, WorkKind, WorkReport, is_internal_service};
+use nebula::extend::diagnostics::{
+    FailureCause, NodeReport, Symptom, WorkKind, WorkReport, is_internal_service,
+};
 use serde::Serialize;
 
 use super::failing::cause_name;

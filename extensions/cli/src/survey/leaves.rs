@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use nebula::extend::diagnostics::Departure;
 use nebula::extend::bridging::any_cluster;
+use nebula::extend::diagnostics::Departure;
 use nebula::extend::directory::HUB;
 use nebula::nodes::{LeafInfo, Leaves};
 use nebula::{Node, Selector};

@@ -84,13 +84,15 @@ pub(super) fn colocated_majorities(
 
     // A service that is both called and declared is reported once per machine.
     let (nodes, mut found) = (node.nodes(), BTreeSet::new());
-    Vec::from_iter(reported.chain(declared).filter_map(|(service, members, sizes, is_in_use)| {
-        let machine = machine_with_majority(&nodes, members, sizes)?;
-        let is_new = found.insert((service, machine.clone()));
-        is_new.then(|| ColocatedMajority {
-            service: service.clone(),
-            machine,
-            is_problem: is_in_use,
-        })
-    }))
+    Vec::from_iter(reported.chain(declared).filter_map(
+        |(service, members, (required, total), is_in_use)| {
+            let machine = machine_with_majority(&nodes, members, required, total)?;
+            let is_new = found.insert((service, machine.clone()));
+            is_new.then(|| ColocatedMajority {
+                service: service.clone(),
+                machine,
+                is_problem: is_in_use,
+            })
+        },
+    ))
 }

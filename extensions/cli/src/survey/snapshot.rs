@@ -7,8 +7,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
-use nebula::extend::diagnostics::{ClusterHistory, Departure, IncidentKind};
 use nebula::extend::NodeExt as _;
+use nebula::extend::diagnostics::{ClusterHistory, Departure, IncidentKind};
 use nebula::extend::inspect::ServiceRoster;
 use nebula::lock::HeldLock;
 use nebula::nodes::NodeId;

@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use nebula::extend::diagnostics::IncidentKind;
 use nebula::extend::NodeExt as _;
+use nebula::extend::diagnostics::IncidentKind;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 

@@ -137,7 +137,6 @@ pub(super) fn service_info(service: &ServiceTrait) -> TokenStream {
         call_settings.wait.clone().or(args.singleton.then(|| format_ident!("wait_for_provider")));
     builder.extend(call_settings.stragglers.iter().chain(&wait).map(|choice| quote!(.#choice())));
     builder.extend(integer_setter("max_extensions", call_settings.max_extensions));
-    builder.extend(args.transparent.then(|| quote!(.transparent())));
     builder
 }
 

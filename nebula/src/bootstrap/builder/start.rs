@@ -237,7 +237,7 @@ impl NodeBuilder {
             live.refresh(&mesh, &callers);
             let contracts =
                 Arc::new(ContractRegistry::new(services.values().map(|served| served.info())));
-            let history = Arc::new(NodeHistory::new(&live));
+            let history = Arc::new(NodeHistory::default());
 
             let seed = settings.random_seed.unwrap_or_else(rand::random);
             let routers = Routers::new(settings.overload_protection, seed, Instant::now());
@@ -310,7 +310,6 @@ impl NodeBuilder {
             let server = Arc::new(ServingNode {
                 mesh: calling_node.mesh.clone(),
                 live: Arc::clone(&calling_node.live),
-                started_at: history.started_at,
                 slots: Arc::clone(&calling_node.slots),
                 contracts: Arc::clone(&calling_node.contracts),
                 dropped_fields: Arc::clone(&calling_node.dropped_fields),

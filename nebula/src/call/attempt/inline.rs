@@ -34,7 +34,7 @@ use crate::contract::context::{Context, HandlerScope};
 use crate::contract::payload::values::CallPayload;
 use crate::observe::running::Unit;
 use crate::serve::execution::activity::record_error;
-use crate::serve::execution::running::{RunningCall, Unfinished, poll_in_place};
+use crate::serve::execution::running::{Callee, RunningCall, Unfinished, poll_in_place};
 use crate::serve::served::ServedService;
 
 /// Fast path: runs a local handler inline. Most calls need nothing else, so nothing is merged,
@@ -80,8 +80,13 @@ pub(crate) fn run_inline(
     let scope = HandlerScope::new(*time_budget, None, headers.clone());
     let caller = || local_node.map(|node| Arc::clone(&node.caller));
     let cx = || Context::new(caller(), *time_budget, None, headers.clone());
-    let polled =
-        poll_in_place((served, method_index, Some(&start.started)), cx, scope, values, task);
+    let polled = poll_in_place(
+        Callee { served, method_index, local_start: Some(&start.started) },
+        cx,
+        scope,
+        values,
+        task,
+    );
 
     if needs_round_trip && polled.is_ok() {
         round_trip_reply(values).map_err(LocalStart::Failed)?;

@@ -145,7 +145,7 @@ impl<'a, M: Method> Call<'a, M> {
     /// pick a minimum choose the same node. To spread load, use [`balance_by`](Self::balance_by).
     ///
     /// Unless all nodes are unresponsive, an unresponsive node is returned only by
-    /// [`by_name`](Nodes::by_name), [`get`](Nodes::get), [`with_tag`](Nodes::with_tag) or
+    /// [`by_name`](Nodes::by_name), [`get`](Nodes::get) or
     /// [`matching`](Nodes::matching), and only if no other node matches. A node that was ejected for
     /// failed calls reports the highest load, CPU and memory usage.
     ///

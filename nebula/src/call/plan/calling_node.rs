@@ -113,7 +113,8 @@ impl CallingNode {
     /// Adds a failed call to the node's failed-call log, for operators.
     #[cold]
     pub(crate) fn log_failure(&self, method: &CalledMethod, error: &CallError) {
-        self.work.calls.log_failure(method.names(), outcome_of_error(error), error);
+        let (service, name) = method.names();
+        self.work.calls.log_failure(service, name, outcome_of_error(error), error);
     }
 
     pub(crate) fn id(&self) -> NodeId {

@@ -68,7 +68,7 @@ impl MethodHistories {
     fn create(&self, names: (&str, &str), is_typed: bool) -> Arc<MethodHistory> {
         Arc::new(MethodHistory {
             router: self.routers.get(names.0, names.1),
-            statistics: self.work.calls.get(names, is_typed, &self.local_node),
+            statistics: self.work.calls.get(names.0, names.1, is_typed, &self.local_node),
             latency: MethodLatency::default(),
             rosters: RosterCache::default(),
             multicast_meter: OnceLock::new(),

@@ -171,7 +171,7 @@ impl CallRoster {
         let nodes = local_node.roster(service, providers, &selector, topology.as_deref());
 
         Self {
-            absences: Arc::new(Absences::new((service, method), &nodes, topology.is_some())),
+            absences: Arc::new(Absences::new(service, method, &nodes, topology.is_some())),
             nodes,
             topology,
             mismatch,
@@ -312,7 +312,7 @@ fn compare_topologies(
         holders.entry((is_outsider, *hash)).or_default().push(node.id);
     }
     let others = Vec::from_iter(holders.into_iter().map(|((is_outsider, hash), holders)| {
-        let state = live.topologies.get((mesh, handle), hash, holders);
+        let state = live.topologies.get(mesh, handle, hash, holders);
         OtherTopology { hash, is_outsider, state }
     }));
     let mut topology = choose_topology(ours, &others, selector);

@@ -11,9 +11,9 @@ use tokio::task::coop::poll_proceed;
 
 use crate::call::plan::StreamOptions;
 use crate::contract::payload::codec::CallCodec;
-use crate::contract::payload::streams::incoming::InputProgress;
 use crate::contract::payload::streams::input::InputSlot;
 use crate::contract::payload::streams::output::EncodeItems;
+use crate::contract::payload::streams::progress::InputProgress;
 use crate::serve::execution::stream_stop::IdleTimer;
 
 /// Returns a callback that starts the upload once the request is sent. A separate task sends the

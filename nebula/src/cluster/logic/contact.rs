@@ -208,7 +208,8 @@ impl Contact {
     /// knows. `now` is its time, and `survivors` counts the members that have run for a duration.
     pub(crate) fn inherited_holders<'a>(
         &self,
-        (table, now): (&'a DepartureTable, Duration),
+        table: &'a DepartureTable,
+        now: Duration,
         survivors: impl Fn(Duration) -> usize,
     ) -> Vec<&'a str> {
         let lost = table.with_times().map(|(departure, at)| (departure, now.saturating_sub(at)));

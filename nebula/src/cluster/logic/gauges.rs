@@ -32,7 +32,7 @@ pub struct GaugeValues {
 
 impl GaugeValues {
     /// The value of a gauge. `None` if the node has not set it, or if it is [stale](Self::age).
-    pub fn get(&self, name: &str) -> Option<f64> {
+    pub(crate) fn get(&self, name: &str) -> Option<f64> {
         self.iter().find(|(existing, _)| *existing == name).map(|(_, value)| value)
     }
 

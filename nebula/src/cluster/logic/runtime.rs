@@ -157,7 +157,7 @@ impl Runtime {
     ///
     /// Permille values are clamped to 1000, and the error rate to 2,097,151. A version or a machine's
     /// name that is too long or not printable becomes empty.
-    pub fn decode(bytes: &[u8]) -> Option<Self> {
+    pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         let (sample, _appended) = postcard::take_from_bytes::<Sample<'_>>(bytes).ok()?;
 
         // Tools print these strings, so they must not be able to control a terminal.

@@ -18,7 +18,7 @@ pub(crate) use macula_selector::topology::{name_fault, tag_fault};
 use macula_selector::{Selector, SelectorParseError, UnknownInSelector};
 use nebula_util::fnv::{FNV_OFFSET, fnv1a};
 
-use crate::contract::error::Error;
+use crate::contract::error::{Error, impl_into_error};
 
 /// The configured nodes and their tags, from code or from TOML.
 ///
@@ -149,7 +149,7 @@ impl Topology {
     }
 
     /// Whether a node with this full name is configured.
-    pub fn contains(&self, name: &str) -> bool {
+    pub(crate) fn contains(&self, name: &str) -> bool {
         self.nodes.contains_key(name)
     }
 
@@ -162,16 +162,6 @@ impl Topology {
     pub fn names(&self) -> impl Iterator<Item = &str> {
         self.nodes.keys().map(String::as_str)
     }
-
-    /// The number of configured nodes.
-    pub fn len(&self) -> usize {
-        self.nodes.len()
-    }
-
-    /// Whether no node is configured.
-    pub fn is_empty(&self) -> bool {
-        self.nodes.is_empty()
-    }
 }
 
 impl From<TopologyError> for Error {
@@ -180,11 +170,7 @@ impl From<TopologyError> for Error {
     }
 }
 
-impl From<SelectorParseError> for Error {
-    fn from(error: SelectorParseError) -> Self {
-        Self::from_display(&error).with_origin(error)
-    }
-}
+impl_into_error!(SelectorParseError);
 
 impl From<UnknownInSelector> for Error {
     fn from(error: UnknownInSelector) -> Self {
@@ -203,7 +189,7 @@ pub struct TopologyHash([u8; 8]);
 impl TopologyHash {
     /// Creates a hash from its bytes, as stored in
     /// [`NodeRecord::topology`](macula::directory::NodeRecord::topology).
-    pub const fn from_bytes(bytes: [u8; 8]) -> Self {
+    pub(crate) const fn from_bytes(bytes: [u8; 8]) -> Self {
         Self(bytes)
     }
 

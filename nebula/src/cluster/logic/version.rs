@@ -9,7 +9,7 @@ use std::sync::Arc;
 use macula::text::Safe;
 use semver::{Version, VersionReq};
 
-use crate::contract::error::Error;
+use crate::contract::error::impl_into_error;
 
 /// The maximum number of bytes of invalid input quoted in the error.
 const MAX_QUOTED_BYTES: usize = 64;
@@ -81,11 +81,7 @@ pub struct BadVersion {
     reason: String,
 }
 
-impl From<BadVersion> for Error {
-    fn from(error: BadVersion) -> Self {
-        Self::from_display(&error).with_origin(error)
-    }
-}
+impl_into_error!(BadVersion);
 
 #[cfg(test)]
 mod tests {

@@ -8,25 +8,17 @@
 //! An in-process call allocates its [`CallControl`] lazily. The control holds an extendable
 //! deadline and a cancellation token. Most handlers need neither: when the caller drops the call,
 //! the handler's future is dropped.
-//!
-//! Three private types carry that state:
-//!
-//! - `CurrentCall` is the content of the cell. It creates the control on first use, and a `Context`
-//!   without a control takes it from there.
-//! - `HandlerScope` owns the `CurrentCall` between polls, and swaps it into the cell for each poll.
-//! - `OuterCall` is the copy that a nested call reads from the cell when it starts.
 
 pub(crate) mod cast_terms;
 pub(crate) mod errors;
 mod extras;
 pub(crate) mod header_reads;
+mod scope;
 pub(crate) mod trace;
 
-use std::cell::RefCell;
-use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::fmt;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
-use std::{fmt, thread};
 
 use macula::identity::NodeId;
 use macula::rpc::admission::Priority;
@@ -36,9 +28,11 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use self::errors::ExtendError;
-use self::header_reads::HeaderReads;
+use self::scope::with_call_state;
+pub(crate) use self::scope::{
+    HandlerScope, OuterCall, current_service, outlive_caller, with_current_call,
+};
 use self::trace::TraceContext;
-use crate::contract::info::ServiceInfo;
 use crate::contract::info::limits::{CallTimeLimits, EXTENSIONS_DEFAULT, TIMEOUT_DEFAULT};
 use crate::contract::wire_keys::INHERITED_DEADLINE_HEADER;
 use extras::ContextExtras;
@@ -178,7 +172,7 @@ impl Context {
 
     /// Whether the handler has started to receive or send a stream, after which the call has no
     /// deadline.
-    pub fn is_streaming(&self) -> bool {
+    pub(crate) fn is_streaming(&self) -> bool {
         self.control.get().is_some_and(CallControl::has_no_deadline)
     }
 
@@ -305,18 +299,7 @@ impl Clone for Context {
         // The clone may move to another thread, where the control cannot be created.
         let is_detached_clone = self.is_detached_clone || self.shared_control().is_none();
         let control = OnceLock::from(self.control());
-        let &Self { time_budget, is_preemptible, .. } = self;
-        let headers = self.headers.clone();
-        let extras = self.extras.clone();
-        Self {
-            caller: self.caller.clone(),
-            time_budget,
-            control,
-            is_detached_clone,
-            is_preemptible,
-            headers,
-            extras,
-        }
+        Self { control, is_detached_clone, ..self.local_clone() }
     }
 }
 
@@ -326,187 +309,6 @@ impl fmt::Debug for Context {
             .field("caller", &self.caller)
             .field("remaining", &self.remaining())
             .finish_non_exhaustive()
-    }
-}
-
-/// The content of the thread-local cell while a handler is polled.
-struct CurrentCall {
-    time_budget: DeadlineBudget,
-    control: Option<CallControl>,
-    /// Whether the handler was dropped before it had a control. A control that destructors or hooks
-    /// create later starts out cancelled.
-    is_dropped: bool,
-    /// Whether the handler runs on when its caller leaves, so that it can still make calls.
-    outlives_caller: bool,
-    /// The trace headers that calls inherit.
-    inherited_headers: Headers,
-    service: Option<&'static ServiceInfo>,
-    /// Set while the reply cache waits for the reply, to record which headers the reply depends on.
-    header_reads: Option<HeaderReads>,
-}
-
-impl CurrentCall {
-    fn control(&mut self) -> &CallControl {
-        self.control.get_or_insert_with(|| {
-            let control = CallControl::new(self.time_budget);
-            if self.is_dropped {
-                control.cancel();
-            }
-            control
-        })
-    }
-
-    fn deadline(&self) -> Instant {
-        self.control.as_ref().map_or(self.time_budget.deadline(), CallControl::deadline)
-    }
-}
-
-thread_local! {
-    static CURRENT_CALL: RefCell<Option<CurrentCall>> = const { RefCell::new(None) };
-}
-
-/// Accesses the state of the handler that is polled on this thread; `None` outside of handlers.
-// Inlined because benchmarks count the instructions of starting a call.
-#[inline(always)]
-fn with_call_state<R>(access: impl FnOnce(&mut CurrentCall) -> R) -> Option<R> {
-    CURRENT_CALL.try_with(|cell| cell.borrow_mut().as_mut().map(access)).ok().flatten()
-}
-
-/// Lets the handler that is polled on this thread make calls after its own call is cancelled.
-#[inline]
-pub(crate) fn outlive_caller() {
-    with_call_state(|state| state.outlives_caller = true);
-}
-
-/// The name of the service whose handler is polled on this thread.
-pub(crate) fn current_service() -> Option<&'static str> {
-    with_call_state(|state| state.service).flatten().map(ServiceInfo::service_name)
-}
-
-/// Reads the service and the inherited headers of the handler that is polled on this thread.
-pub(crate) fn with_current_call<R>(
-    access: impl FnOnce(Option<&ServiceInfo>, &Headers) -> R,
-) -> Option<R> {
-    with_call_state(|state| access(state.service, &state.inherited_headers))
-}
-
-/// A snapshot of the state that a new call inherits from the handler running on this thread.
-#[derive(Clone, Debug)]
-pub(crate) struct OuterCall {
-    /// The upper bound on the call's deadline.
-    pub(crate) deadline: Instant,
-    /// Whether the outer call was cancelled already.
-    pub(crate) cancelled: bool,
-    /// The trace headers of the outer call, if it has a trace.
-    pub(crate) inherited_headers: Headers,
-}
-
-impl OuterCall {
-    /// Reads only the deadline.
-    pub(crate) fn deadline() -> Option<Instant> {
-        with_call_state(|state| state.deadline())
-    }
-
-    /// Reads the state of this thread; `None` outside of handlers.
-    #[inline]
-    pub(crate) fn current() -> Option<Self> {
-        // Fast path for calls outside of handlers. Unlike the closure below, this one is small
-        // enough to be inlined into each call.
-        with_call_state(|_| ())?;
-        with_call_state(|state| Self {
-            deadline: state.deadline(),
-            cancelled: !state.outlives_caller
-                && (state.is_dropped
-                    || state.control.as_ref().is_some_and(CallControl::is_cancelled)),
-            inherited_headers: state.inherited_headers.clone(),
-        })
-    }
-}
-
-/// The state that the calls of one handler inherit. It is entered for each poll of the handler.
-///
-/// While the scope is entered, its state is in the thread-local cell, and this field holds the
-/// cell's previous content instead.
-pub(crate) struct HandlerScope(Option<CurrentCall>);
-
-impl HandlerScope {
-    /// The scope of the handler of a call. Calls made inside it inherit these trace headers.
-    #[inline]
-    pub(crate) fn new(
-        time_budget: DeadlineBudget,
-        control: Option<CallControl>,
-        inherited_headers: Headers,
-    ) -> Self {
-        Self(Some(CurrentCall {
-            time_budget,
-            control,
-            is_dropped: false,
-            outlives_caller: false,
-            inherited_headers,
-            service: None,
-            header_reads: None,
-        }))
-    }
-
-    /// Sets the service that the handler belongs to.
-    #[inline]
-    pub(crate) fn set_service(&mut self, service: &'static ServiceInfo) {
-        if let Some(state) = &mut self.0 {
-            state.service = Some(service);
-        }
-    }
-
-    /// The headers that the handler's calls inherit.
-    #[inline]
-    pub(crate) fn headers(&self) -> Headers {
-        self.0.as_ref().map_or_else(Headers::new, |state| state.inherited_headers.clone())
-    }
-
-    /// The call's control, if it has one yet.
-    pub(crate) fn existing_control(&self) -> Option<&CallControl> {
-        self.0.as_ref()?.control.as_ref()
-    }
-
-    /// The call's control, created on first use. `None` while the scope is entered.
-    pub(crate) fn control(&mut self) -> Option<CallControl> {
-        Some(self.0.as_mut()?.control().clone())
-    }
-
-    /// Ends the call after the handler has returned: it can no longer be extended. Returns the
-    /// reply headers.
-    #[inline]
-    pub(crate) fn end(&self) -> Headers {
-        let control = self.0.as_ref().and_then(|state| state.control.as_ref());
-        control.map_or_else(Headers::new, CallControl::end)
-    }
-
-    /// Runs `poll` inside the scope and catches its panic. Restores the previous scope afterwards.
-    // Unless this function and the next are inlined, in-process calls take 5 % more instructions.
-    #[inline(always)]
-    pub(crate) fn enter<R>(&mut self, poll: impl FnOnce() -> R) -> thread::Result<R> {
-        self.swap();
-        let result = catch_unwind(AssertUnwindSafe(poll));
-        self.swap();
-        result
-    }
-
-    /// Swaps this scope with the thread's. Two calls cancel out, and a call during thread exit is a
-    /// no-op.
-    #[inline(always)]
-    fn swap(&mut self) {
-        CURRENT_CALL
-            .try_with(|cell| std::mem::swap(&mut *cell.borrow_mut(), &mut self.0))
-            .discard("fails only while the thread exits");
-    }
-
-    /// Cancels the call after the handler was dropped. If the call has no control yet, a control
-    /// that is created later, during the drop, starts out cancelled.
-    pub(crate) fn cancel(&mut self) {
-        match &mut self.0 {
-            Some(CurrentCall { control: Some(control), .. }) => control.cancel(),
-            Some(state) => state.is_dropped = true,
-            None => {}
-        }
     }
 }
 

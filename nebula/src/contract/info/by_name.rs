@@ -58,7 +58,7 @@ impl ContractRegistry {
         let info =
             contracts.served.get(service).or_else(|| contracts.called.get(service)).copied()?;
         let mut methods = info.methods().iter();
-        Some((info, methods.find(|it| it.method_name() == method)?))
+        Some((info, methods.find(|known| known.method_name() == method)?))
     }
 
     /// Returns the contracts of [`all`](Self::all), each with whether the node serves it.

@@ -151,14 +151,12 @@ impl MethodInfo {
     }
 
     /// Rejects a value that has an unknown field and lacks a known one in the same struct.
-    #[doc(hidden)]
     pub const fn deny_dropped_fields(mut self) -> Self {
         self.deny_dropped_fields = true;
         self
     }
 
     /// Also rejects any value that a struct with `flatten` ignores.
-    #[doc(hidden)]
     pub const fn deny_dropped_fields_strictly(mut self) -> Self {
         self.is_flatten_strict = true;
         self.deny_dropped_fields()
@@ -175,7 +173,6 @@ impl MethodInfo {
     }
 
     /// Lets a handler that has started outlive its caller.
-    #[doc(hidden)]
     pub const fn run_to_completion(mut self) -> Self {
         self.run_to_completion = true;
         self
@@ -219,7 +216,7 @@ impl MethodInfo {
     }
 
     /// The wire name of the service of this method.
-    pub const fn service_name(&self) -> &'static str {
+    pub(crate) const fn service_name(&self) -> &'static str {
         self.service
     }
 
@@ -234,7 +231,7 @@ impl MethodInfo {
     }
 
     /// The argument names; empty if they are unknown.
-    pub const fn arguments(&self) -> &'static [&'static str] {
+    pub(crate) const fn arguments(&self) -> &'static [&'static str] {
         self.arguments
     }
 
@@ -245,7 +242,7 @@ impl MethodInfo {
 
     /// The wire id of the method. It is computed from `Service/method` alone, so the order of
     /// methods does not matter.
-    pub const fn wire_id(&self) -> u64 {
+    pub(crate) const fn wire_id(&self) -> u64 {
         self.id
     }
 
@@ -261,7 +258,7 @@ impl MethodInfo {
     }
 
     /// The index of the method within its service.
-    pub const fn position(&self) -> u16 {
+    pub(crate) const fn position(&self) -> u16 {
         self.index
     }
 
@@ -276,17 +273,17 @@ impl MethodInfo {
     }
 
     /// Whether the method takes or returns a stream.
-    pub const fn has_streams(&self) -> bool {
+    pub(crate) const fn has_streams(&self) -> bool {
         self.takes_stream || self.returns_stream
     }
 
     /// Whether the method takes a stream.
-    pub const fn takes_a_stream(&self) -> bool {
+    pub(crate) const fn takes_a_stream(&self) -> bool {
         self.takes_stream
     }
 
     /// Whether the method returns a stream.
-    pub const fn returns_a_stream(&self) -> bool {
+    pub(crate) const fn returns_a_stream(&self) -> bool {
         self.returns_stream
     }
 
@@ -311,7 +308,7 @@ impl MethodInfo {
     }
 
     /// The idle timeout of the method's streams, if set.
-    pub const fn idle_timeout(&self) -> Option<Duration> {
+    pub(crate) const fn idle_timeout(&self) -> Option<Duration> {
         match self.idle_ms {
             Some(milliseconds) => Some(Duration::from_millis(milliseconds)),
             None => None,
@@ -333,12 +330,12 @@ pub struct SignatureKey([u8; 8]);
 
 impl SignatureKey {
     /// Creates a key from its eight bytes.
-    pub const fn from_bytes(bytes: [u8; 8]) -> Self {
+    pub(crate) const fn from_bytes(bytes: [u8; 8]) -> Self {
         Self(bytes)
     }
 
     /// The eight bytes.
-    pub const fn as_bytes(&self) -> &[u8; 8] {
+    pub(crate) const fn as_bytes(&self) -> &[u8; 8] {
         &self.0
     }
 }

@@ -190,7 +190,6 @@ pub struct ServiceInfo {
     leaves: bool,
     singleton: bool,
     keyed: bool,
-    transparent: bool,
     version: Option<&'static str>,
     on: Option<&'static str>,
     timeout_ms: Option<u64>,
@@ -225,7 +224,6 @@ impl ServiceInfo {
             leaves: false,
             singleton: false,
             keyed: false,
-            transparent: false,
             version: None,
             on: None,
             timeout_ms: None,
@@ -276,12 +274,6 @@ impl ServiceInfo {
         self
     }
 
-    /// Declares that the client implements the service trait itself.
-    pub const fn transparent(mut self) -> Self {
-        self.transparent = true;
-        self
-    }
-
     /// Sets the version that is shown to operators.
     pub const fn version(mut self, version: &'static str) -> Self {
         self.version = Some(version);
@@ -289,7 +281,7 @@ impl ServiceInfo {
     }
 
     /// The documentation of the service.
-    pub const fn docs(&self) -> &'static str {
+    pub(crate) const fn docs(&self) -> &'static str {
         self.docs
     }
 
@@ -318,19 +310,14 @@ impl ServiceInfo {
     }
 
     /// Whether the service runs on one node of the cluster at a time.
-    pub const fn is_singleton(&self) -> bool {
+    pub(crate) const fn is_singleton(&self) -> bool {
         self.singleton
     }
 
     /// Whether the service has one actor per key.
-    pub const fn is_keyed(&self) -> bool {
+    pub(crate) const fn is_keyed(&self) -> bool {
         // A keyed contract needs the feature, so without it every branch on this is dead code.
         cfg!(feature = "actors") && self.keyed
-    }
-
-    /// Whether the client implements the service trait itself.
-    pub const fn is_transparent(&self) -> bool {
-        self.transparent
     }
 
     /// The version that is shown to operators.
@@ -363,11 +350,6 @@ impl ServiceInfo {
     /// The selector of calls of this method that do not set one.
     pub(crate) fn default_selector(&self, method: &MethodInfo) -> Option<Selector> {
         method.selector().or(self.selector()).map(parse_selector)
-    }
-
-    /// The method with this wire id.
-    pub fn find(&self, wire_id: u64) -> Option<&'static MethodInfo> {
-        self.methods.iter().find(|method| method.wire_id() == wire_id).copied()
     }
 
     /// The method with this index.
@@ -447,7 +429,7 @@ mod tests {
             MethodInfo::new("Users", "put", "(User)->()").index(2).timeout_ms(2000);
         const USERS: ServiceInfo =
             ServiceInfo::new("Users", &[&MethodInfo::new("Users", "find", "(u64)->u64"), &PUT]);
-        let found = USERS.find(PUT.wire_id()).unwrap();
+        let found = USERS.at(PUT.position()).unwrap();
         assert_eq!((found.position(), found.default_timeout()), (2, Some(Duration::from_secs(2))));
         assert_eq!(USERS.at(2).unwrap().wire_id(), PUT.wire_id());
         assert!(USERS.at(1).is_none());

@@ -20,10 +20,10 @@ pub struct StickyKey(u64);
 impl StickyKey {
     /// The number of shards into which an [exclusive](crate::Service::exclusive) service divides
     /// its keys.
-    pub const PARTS: usize = 64;
+    pub(crate) const PARTS: usize = 64;
 
     /// The hash of a key, as for [`Policy::sticky`](crate::nodes::Policy::sticky).
-    pub fn of(key: &(impl Hash + ?Sized)) -> Self {
+    pub(crate) fn of(key: &(impl Hash + ?Sized)) -> Self {
         let mut hasher = StableHasher(FNV_OFFSET);
         key.hash(&mut hasher);
         Self(hasher.finish())
@@ -39,19 +39,19 @@ impl StickyKey {
     }
 
     /// The shard index of the key, below [`PARTS`](Self::PARTS).
-    pub fn part(self) -> usize {
+    pub(crate) fn part(self) -> usize {
         (self.0 % Self::PARTS as u64) as usize
     }
 
     /// The hash that all keys of this key's shard share.
     #[must_use]
-    pub fn of_part(self) -> Self {
+    pub(crate) fn of_part(self) -> Self {
         Self(mix(self.part() as u64))
     }
 
     /// The weight of a node for this key. The key is assigned to the node with the highest weight,
     /// and ties go to the lower id.
-    pub fn weight(self, node: &NodeId) -> u64 {
+    pub(crate) fn weight(self, node: &NodeId) -> u64 {
         let (words, _) = node.as_bytes().as_chunks::<8>();
         words.iter().fold(self.0, |hash, word| mix(hash ^ u64::from_le_bytes(*word)))
     }

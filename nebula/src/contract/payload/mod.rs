@@ -5,6 +5,7 @@ pub(crate) mod codec;
 pub(crate) mod dropped_fields;
 pub(crate) mod error_codec;
 pub(crate) mod error_text;
+#[cfg(feature = "json")]
 pub(crate) mod json;
 pub(crate) mod load_report;
 pub(crate) mod method;

@@ -53,17 +53,23 @@ impl Reflection {
     ) -> Result<Request, HeaderError> {
         let mut headers = Headers::new();
         headers.insert(REFLECT_HEADER, self.header_value())?;
-        Ok(Request {
-            method,
-            key,
-            body: Bytes::new(),
-            headers,
-            term: DeadlineBudget::fixed(deadline),
-            moved: None,
-            sent: None,
-            leave_if_silent: true,
-            is_paced: false,
-        })
+        Ok(Request { headers, ..empty_request(method, key, deadline) })
+    }
+}
+
+/// A request of nebula's own, without a body or headers. It fails early if its target is
+/// unresponsive.
+pub(crate) fn empty_request(method: u64, key: [u8; 8], deadline: Instant) -> Request {
+    Request {
+        method,
+        key,
+        body: Bytes::new(),
+        headers: Headers::new(),
+        term: DeadlineBudget::fixed(deadline),
+        moved: None,
+        sent: None,
+        leave_if_silent: true,
+        is_paced: false,
     }
 }
 

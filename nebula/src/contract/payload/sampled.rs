@@ -80,8 +80,10 @@ fn with_schema_samples<T: Wire>(mut samples: TypeSamples) -> TypeSamples {
 fn add_aliases(schema: &serde_json::Value, names: &mut Names) {
     let fields = schema["properties"].as_object();
     if let Some((fields, aliases)) = fields.zip(schema["x-aliases"].as_array()) {
-        let all =
-            fields.keys().map(String::as_str).chain(aliases.iter().filter_map(|it| it.as_str()));
+        let all = fields
+            .keys()
+            .map(String::as_str)
+            .chain(aliases.iter().filter_map(|alias| alias.as_str()));
         names.insert(Vec::from_iter(all.map(|name| &*name.to_owned().leak())).leak());
     }
     let items = schema.as_array().into_iter().flatten();

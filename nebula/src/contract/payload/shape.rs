@@ -2,7 +2,7 @@
 //!
 //! Each method names a marker type as its `Method::Shape`: `Shape<false>` for `-> u32`, and
 //! `Shape<true>` for `-> Result<u32, E>`. Generic code handles the reply through that marker's
-//! `ShapeOf` implementation. Streaming replies implement it in `client/streams/streaming.rs`.
+//! `ShapeOf` implementation. Streaming replies implement it in `call/streams/streaming.rs`.
 //!
 //! The function `ShapeOf::shape` uses the word in another sense: the structure of a type, that is,
 //! the names, order and kinds of its fields and variants.

@@ -21,7 +21,7 @@ use super::value::{
 use super::withheld::is_public_reply;
 
 /// The maximum size of an encoded status, in bytes.
-pub const MAX_BYTES: usize = 4096;
+pub(crate) const MAX_BYTES: usize = 4096;
 
 /// The maximum sizes of the message, of each value and of each key in a truncated status, in bytes.
 const MAX_MESSAGE_BYTES: usize = 1024;
@@ -35,8 +35,7 @@ const LENGTH_PREFIX_BYTES: usize = 2 * 2;
 
 /// The bytes are not a valid status.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
-#[non_exhaustive]
-pub enum MalformedStatus {
+pub(crate) enum MalformedStatus {
     /// The input is longer than [`MAX_BYTES`].
     #[error(
         "invalid status: {0} bytes exceed the limit of {MAX_BYTES}, so it was not encoded \
@@ -55,7 +54,7 @@ pub enum MalformedStatus {
 }
 
 impl Status {
-    /// Encodes the status in at most 4 KiB ([`MAX_BYTES`]).
+    /// Encodes the status in at most 4 KiB.
     ///
     /// A longer status is truncated: the message to 1 KiB and each value of its data to 256 bytes,
     /// both with `…` at the end. Then the pairs that do not fit, or whose key has more than 64
@@ -71,7 +70,7 @@ impl Status {
     /// # Errors
     ///
     /// Returns an error for all other input.
-    pub fn from_bytes(bytes: &[u8]) -> Result<Self, MalformedStatus> {
+    pub(crate) fn from_bytes(bytes: &[u8]) -> Result<Self, MalformedStatus> {
         if bytes.len() > MAX_BYTES {
             return Err(MalformedStatus::TooLong(bytes.len()));
         }

@@ -15,7 +15,7 @@
 //! Limits: a code has at most 64 bytes. The wire format has at most 4 KiB, and longer statuses are
 //! truncated.
 
-mod bytes;
+pub(crate) mod bytes;
 pub(crate) mod into;
 pub(crate) mod optional;
 #[cfg(feature = "axum")]
@@ -25,7 +25,6 @@ mod tests;
 pub(crate) mod value;
 pub(crate) mod withheld;
 
-pub use bytes::{MAX_BYTES, MalformedStatus};
 pub(crate) use into::IntoStatus;
 pub use value::Reference;
 pub(crate) use value::Status;

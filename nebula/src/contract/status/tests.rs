@@ -17,7 +17,7 @@ fn internal_statuses_are_withheld() {
     let reference = Reference::from_bits(7);
     for internal in [
         Status::internal_error("secret"),
-        Status::builtin("internal_error").unwrap(),
+        Status::internal_error(""),
         Status::new("internal_error", 200, "secret"),
         Status::not_found("secret").internal().with("secret", "secret"),
         Status::withheld(Reference::from_bits(8)).internal(),

@@ -64,7 +64,7 @@ pub(super) struct StatusFields {
 }
 
 impl Status {
-    /// A public status with any code. See [`builtin`](Self::builtin) for the common ones.
+    /// A public status with any code. The common ones have constructors of their own.
     ///
     /// A code has up to 64 letters `a` to `z`, digits, `_`, `-` and `.`. Other characters are
     /// converted (`Not found` becomes `not_found`), a longer code is truncated, and an empty one
@@ -302,29 +302,9 @@ table! {
     }
 }
 
-impl Status {
-    /// The built-in status with this code, with its default message; `None` if the code is not
-    /// built in.
-    ///
-    /// ```
-    /// use nebula::Status;
-    ///
-    /// let status = Status::builtin("conflict").unwrap();
-    /// assert_eq!(status.to_string(), "conflict (409): Conflict");
-    /// ```
-    pub fn builtin(code: &str) -> Option<Self> {
-        let (code, http, text) = find_builtin(code)?;
-        Some(Self::new(*code, *http, *text))
-    }
-}
-
 /// The default message of a code.
 pub(super) fn default_message(code: &str) -> Option<&'static str> {
-    find_builtin(code).map(|(_, _, text)| *text)
-}
-
-fn find_builtin(code: &str) -> Option<&'static BuiltinStatus> {
-    BUILTIN_STATUSES.iter().find(|(known, _, _)| *known == code)
+    BUILTIN_STATUSES.iter().find(|(known, _, _)| *known == code).map(|(_, _, text)| *text)
 }
 
 /// Correlation id of a failure whose details are withheld. It has 128 bits, and is unique as long
@@ -339,11 +319,6 @@ impl Reference {
     /// Creates a reference from these bits, which must be random or otherwise unique.
     pub const fn from_bits(bits: u128) -> Self {
         Self(bits)
-    }
-
-    /// The bits of the reference.
-    pub const fn to_bits(self) -> u128 {
-        self.0
     }
 }
 

@@ -1,6 +1,7 @@
 //! Replaces an internal error status with an opaque reference id, and logs the details.
 
 use std::cell::Cell;
+use std::mem::DropGuard;
 use std::time::Duration;
 
 use macula::sync::Mutex;
@@ -25,26 +26,16 @@ pub(crate) fn is_public_reply() -> bool {
 /// Runs code that writes a reply of this service for a client outside the cluster. Withheld details
 /// are logged with the service name.
 pub(crate) fn with_public_reply<T>(service: &'static str, run: impl FnOnce() -> T) -> T {
-    struct OuterServiceGuard(Option<&'static str>);
-    impl Drop for OuterServiceGuard {
-        fn drop(&mut self) {
-            PUBLIC_REPLY_SERVICE.set(self.0);
-        }
-    }
-    let _outer = OuterServiceGuard(PUBLIC_REPLY_SERVICE.replace(Some(service)));
+    let _outer = DropGuard::new(PUBLIC_REPLY_SERVICE.replace(Some(service)), |outer| {
+        PUBLIC_REPLY_SERVICE.set(outer)
+    });
     run()
 }
 
 /// Runs code that converts sample errors to public statuses, without logging the withheld details.
 #[cfg(feature = "json")]
 pub(crate) fn unlogged<T>(run: impl FnOnce() -> T) -> T {
-    struct SampleGuard(bool);
-    impl Drop for SampleGuard {
-        fn drop(&mut self) {
-            IS_SAMPLE.set(self.0);
-        }
-    }
-    let _outer = SampleGuard(IS_SAMPLE.replace(true));
+    let _outer = DropGuard::new(IS_SAMPLE.replace(true), |outer| IS_SAMPLE.set(outer));
     run()
 }
 

@@ -6,6 +6,7 @@ use std::time::{Duration, SystemTime};
 use macula::{IncidentKind, Mesh, Transport};
 use metrics::{Counter, Gauge, Unit, counter, describe_counter, describe_gauge, gauge};
 
+use super::{Level, Levels};
 use crate::cluster::Nodes;
 use crate::cluster::live::LiveCluster;
 use crate::diagnostics::quorums::machine_with_majority;
@@ -15,180 +16,164 @@ use crate::serve::slot::ServiceSlots;
 /// How long an incident counts as a warning after its last occurrence.
 const WARNING_WINDOW: Duration = Duration::from_secs(60);
 
+const SERVICE_GAUGES: [&str; 2] = ["nebula_calls_here", "nebula_calls_queued"];
+const QUORUM_GAUGES: [&str; 6] = [
+    "nebula_quorum_members",
+    "nebula_quorum_live",
+    "nebula_quorum_required",
+    "nebula_quorum_tolerance",
+    "nebula_quorum_surplus",
+    "nebula_quorum_colocated",
+];
+
 /// The metrics that are updated every second.
 pub(crate) struct PeriodicNodeMetrics {
     node: String,
-    members: Gauge,
-    connections: Gauge,
-    links: [(Transport, Gauge); 2],
+    members: Level,
+    connections: Level,
+    links: [(Transport, Level); 2],
     link_failures: Counter,
-    lost_nodes: Gauge,
-    crash_loops: Gauge,
-    unreachable: Gauge,
+    lost_nodes: Level,
+    crash_loops: Level,
+    unreachable: Level,
     /// Registered only on a node with a certificate.
-    certificate_expiry: Option<Gauge>,
-    warnings: Vec<(IncidentKind, Gauge)>,
+    certificate_expiry: Option<Level>,
+    /// The attached leaves and their maximum. Registered only on a hub.
+    hub: Option<[Level; 2]>,
+    warnings: Vec<(IncidentKind, Level)>,
     /// Sent bytes and messages, by kind.
-    sent: [(Counter, Counter); 3],
+    sent: [[Counter; 2]; 3],
     dials: Counter,
     /// Rejected calls, by reason.
     rejected_calls: BTreeMap<&'static str, Counter>,
-    /// Gauges of total and queued calls, by service.
-    services: BTreeMap<&'static str, (Gauge, Gauge)>,
-    /// The gauges `nebula_quorum_*`, by service.
-    quorums: BTreeMap<String, [Gauge; 6]>,
+    services: Levels<&'static str, 2>,
+    quorums: Levels<String, 6>,
 }
 
 impl PeriodicNodeMetrics {
     /// Registers the metrics with the installed recorder.
     pub(crate) fn new(node: &str) -> Self {
         describe();
-        let node = node.to_owned();
         let sent = ["membership", "directory", "facts"].map(|kind| {
-            let bytes =
-                counter!("nebula_gossip_bytes_total", "node" => node.clone(), "kind" => kind);
-            let messages =
-                counter!("nebula_gossip_messages_total", "node" => node.clone(), "kind" => kind);
-            (bytes, messages)
+            ["nebula_gossip_bytes_total", "nebula_gossip_messages_total"]
+                .map(|name| counter!(name, "node" => node.to_owned(), "kind" => kind))
         });
         let kinds = IncidentKind::ALL.iter().filter(|kind| **kind != IncidentKind::Other);
-        let warnings = kinds.filter(|kind| kind.is_warning()).map(|kind| {
-            (*kind, gauge!("nebula_warnings", "node" => node.clone(), "kind" => kind.name()))
-        });
+        let warnings = kinds
+            .filter(|kind| kind.is_warning())
+            .map(|kind| (*kind, Level(labelled("nebula_warnings", node, "kind", kind.name()))));
+
         Self {
             warnings: warnings.collect(),
-            lost_nodes: gauge!("nebula_nodes_lost", "node" => node.clone()),
-            crash_loops: gauge!("nebula_nodes_crash_looping", "node" => node.clone()),
-            unreachable: gauge!("nebula_peers_unreachable", "node" => node.clone()),
-            members: gauge!("nebula_members", "node" => node.clone()),
-            connections: gauge!("nebula_connections", "node" => node.clone()),
+            lost_nodes: level("nebula_nodes_lost", node),
+            crash_loops: level("nebula_nodes_crash_looping", node),
+            unreachable: level("nebula_peers_unreachable", node),
+            members: level("nebula_members", node),
+            connections: level("nebula_connections", node),
             links: [Transport::Tcp, Transport::Unix].map(|kind| {
-                (kind, gauge!("nebula_links", "node" => node.clone(), "transport" => kind.name()))
+                (kind, Level(labelled("nebula_links", node, "transport", kind.name())))
             }),
-            link_failures: counter!("nebula_link_failures_total", "node" => node.clone()),
-            dials: counter!("nebula_dials_total", "node" => node.clone()),
+            link_failures: counter!("nebula_link_failures_total", "node" => node.to_owned()),
+            dials: counter!("nebula_dials_total", "node" => node.to_owned()),
             certificate_expiry: None,
+            hub: None,
             rejected_calls: BTreeMap::new(),
-            services: BTreeMap::new(),
-            quorums: BTreeMap::new(),
+            services: Levels::new(),
+            quorums: Levels::new(),
             sent,
-            node,
+            node: node.to_owned(),
         }
     }
 
     pub(crate) fn refresh(&mut self, mesh: &Mesh, slots: &ServiceSlots, live: &LiveCluster) {
-        let lost_nodes = if mesh.is_hidden() { 0 } else { live.departures.lock().missing_count() };
-        self.lost_nodes.set(lost_nodes as f64);
+        let node = &*self.node;
+        let view = mesh.view();
+        self.members.set(view.nodes().len());
+        self.unreachable
+            .set(view.nodes().iter().filter(|peer| mesh.peer(&peer.id).suspect).count());
+        self.lost_nodes.set(if mesh.is_hidden() {
+            0
+        } else {
+            live.departures.lock().missing_count()
+        });
+
         if let Some(expires) = mesh.certificate_expiry() {
             let seconds = match expires.duration_since(SystemTime::now()) {
                 Ok(left) => left.as_secs_f64(),
                 Err(expired) => -expired.duration().as_secs_f64(),
             };
-            let register =
-                || gauge!("nebula_certificate_expiry_seconds", "node" => self.node.clone());
-            self.certificate_expiry.get_or_insert_with(register).set(seconds);
+            let register = || level("nebula_certificate_expiry_seconds", node);
+            self.certificate_expiry.get_or_insert_with(register).0.set(seconds);
         }
+
+        if self.hub.is_some() || mesh.accepts_leaves() {
+            let register =
+                || ["nebula_hub_leaves", "nebula_hub_capacity"].map(|name| level(name, node));
+            let [leaves, capacity] = self.hub.get_or_insert_with(register);
+            let (attached, max) = mesh.leaf_count();
+            leaves.set(attached);
+            capacity.set(if mesh.accepts_leaves() { max } else { 0 });
+        }
+
         let incidents = mesh.incidents();
         let recent = incidents.iter().take_while(|incident| incident.last < WARNING_WINDOW);
-        for (kind, gauge) in &self.warnings {
-            gauge.set(recent.clone().filter(|incident| incident.kind == *kind).count() as f64);
+        for (kind, level) in &self.warnings {
+            level.set(recent.clone().filter(|incident| incident.kind == *kind).count());
         }
-        self.crash_loops.set(incidents.iter().filter(|it| it.is_crash_loop()).count() as f64);
-        let view = mesh.view();
-        let unreachable = view.nodes().iter().filter(|node| mesh.peer(&node.id).suspect);
-        self.unreachable.set(unreachable.count() as f64);
-        self.members.set(view.nodes().len() as f64);
-        self.connections.set(mesh.connections() as f64);
+        self.crash_loops.set(incidents.iter().filter(|incident| incident.is_crash_loop()).count());
+
         let traffic = mesh.traffic();
         let kinds = [traffic.membership, traffic.directory, traffic.facts];
-        for ((bytes, messages), sent) in self.sent.iter().zip(kinds) {
+        for ([bytes, messages], sent) in self.sent.iter().zip(kinds) {
             bytes.absolute(sent.bytes);
             messages.absolute(sent.messages);
         }
         self.dials.absolute(traffic.dials);
         self.link_failures.absolute(traffic.link_failures);
-        for (transport, gauge) in &self.links {
-            gauge.set(mesh.connections_on(*transport) as f64);
+        self.connections.set(mesh.connections());
+        for (transport, level) in &self.links {
+            level.set(mesh.connections_on(*transport));
         }
+
         for (reason, count) in mesh.refused_calls() {
-            let node = || self.node.clone();
-            let counter = self.rejected_calls.entry(reason).or_insert_with(
-                || counter!("nebula_calls_refused_total", "node" => node(), "reason" => reason),
-            );
-            counter.absolute(count);
+            let register = || counter!("nebula_calls_refused_total", "node" => node.to_owned(), "reason" => reason);
+            self.rejected_calls.entry(reason).or_insert_with(register).absolute(count);
         }
-        let served = slots.all();
-        let calls = served.iter().map(|served| {
-            (served.info().service_name(), (served.load() as f64, served.queued() as f64))
+        let loads = slots.all().into_iter().map(|served| {
+            (served.info().service_name(), [served.load() as f64, served.queued() as f64])
         });
-        self.set_services(&calls.collect());
+        self.services.replace(loads, |service| {
+            SERVICE_GAUGES.map(|name| labelled(name, node, "service", service))
+        });
     }
 
     /// `quorums` has the least tolerance first.
     pub(crate) fn set_quorums(&mut self, quorums: &[QuorumReport], nodes: &Nodes) {
-        for QuorumReport { service, .. } in quorums {
-            self.quorums.entry(service.clone()).or_insert_with(|| {
-                let labels = [("node", self.node.clone()), ("service", service.clone())];
-                [
-                    gauge!("nebula_quorum_members", &labels),
-                    gauge!("nebula_quorum_live", &labels),
-                    gauge!("nebula_quorum_required", &labels),
-                    gauge!("nebula_quorum_tolerance", &labels),
-                    gauge!("nebula_quorum_surplus", &labels),
-                    gauge!("nebula_quorum_colocated", &labels),
-                ]
-            });
-        }
-        for (service, gauges) in &self.quorums {
-            let values = quorums.iter().find(|it| it.service == *service).map(|it| {
-                let machine =
-                    machine_with_majority(nodes, &it.live_names, (it.required, it.members));
-                [
-                    it.members as f64,
-                    it.live as f64,
-                    it.required as f64,
-                    it.tolerance() as f64,
-                    it.surplus as f64,
-                    machine.is_some().into(),
-                ]
-            });
-            gauges.iter().zip(values.unwrap_or_default()).for_each(|(gauge, it)| gauge.set(it));
-        }
-    }
-
-    /// Updates each service's gauges of total and queued calls.
-    fn set_services(&mut self, loads: &BTreeMap<&'static str, (f64, f64)>) {
-        for service in loads.keys() {
-            let node = || self.node.clone();
-            self.services.entry(service).or_insert_with(|| {
-                let load = gauge!("nebula_calls_here", "node" => node(), "service" => *service);
-                let queued = gauge!("nebula_calls_queued", "node" => node(), "service" => *service);
-                (load, queued)
-            });
-        }
-        for (service, (load, queued)) in &self.services {
-            // A service that was removed has no calls.
-            let (calls, queued_calls) = loads.get(service).copied().unwrap_or_default();
-            load.set(calls);
-            queued.set(queued_calls);
-        }
+        let readings = quorums.iter().map(|quorum| {
+            let machine =
+                machine_with_majority(nodes, &quorum.live_names, quorum.required, quorum.members);
+            let values = [
+                quorum.members as f64,
+                quorum.live as f64,
+                quorum.required as f64,
+                quorum.tolerance() as f64,
+                quorum.surplus as f64,
+                machine.is_some().into(),
+            ];
+            (quorum.service.clone(), values)
+        });
+        self.quorums.replace(readings, |service| {
+            QUORUM_GAUGES.map(|name| labelled(name, &self.node, "service", service))
+        });
     }
 }
 
-/// Sets the gauges to zero when the node has stopped.
-impl Drop for PeriodicNodeMetrics {
-    fn drop(&mut self) {
-        self.members.set(0.0);
-        self.connections.set(0.0);
-        self.links.iter().for_each(|(_, gauge)| gauge.set(0.0));
-        self.lost_nodes.set(0.0);
-        self.crash_loops.set(0.0);
-        self.unreachable.set(0.0);
-        self.certificate_expiry.iter().for_each(|gauge| gauge.set(0.0));
-        self.warnings.iter().for_each(|(_, gauge)| gauge.set(0.0));
-        self.set_services(&BTreeMap::new());
-        self.set_quorums(&[], &Nodes::new(Vec::new()));
-    }
+fn level(name: &'static str, node: &str) -> Level {
+    Level(gauge!(name, "node" => node.to_owned()))
+}
+
+fn labelled(name: &'static str, node: &str, label: &'static str, value: &str) -> Gauge {
+    gauge!(name, &[("node", node.to_owned()), (label, value.to_owned())])
 }
 
 fn describe() {

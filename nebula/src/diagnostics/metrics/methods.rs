@@ -1,12 +1,15 @@
 //! Reports the calls of each method through the crate `metrics`.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use macula::MethodCalls;
-use metrics::{Counter, Gauge, Unit, counter, describe_counter, describe_gauge, gauge};
+use metrics::{Counter, Unit, counter, describe_counter, describe_gauge, gauge};
+use tokio::time::Instant;
 
+use super::Levels;
 use crate::contract::info::is_internal_service;
-use crate::observe::running::RunningSummary;
+use crate::serve::served::ServedService;
 
 /// Maximum number of methods per metric. Calls by name may use any name.
 const MAX_METHODS: usize = 2048;
@@ -18,7 +21,7 @@ pub(crate) struct MethodMetrics {
     served: BTreeMap<MethodName, [Counter; 3]>,
     outgoing: BTreeMap<MethodName, [Counter; 3]>,
     /// The number of running calls, and the age of the oldest.
-    running: BTreeMap<(&'static str, &'static str), (Gauge, Gauge)>,
+    running: Levels<(&'static str, &'static str), 2>,
 }
 
 impl MethodMetrics {
@@ -32,13 +35,13 @@ impl MethodMetrics {
             node: node.to_owned(),
             served: BTreeMap::new(),
             outgoing: BTreeMap::new(),
-            running: BTreeMap::new(),
+            running: Levels::new(),
         }
     }
 
     /// Sets the counters of served calls to these totals.
     pub(crate) fn set_served(&mut self, methods: Vec<MethodCalls>) {
-        let methods = methods.into_iter().filter(|it| !is_internal_service(&it.service));
+        let methods = methods.into_iter().filter(|calls| !is_internal_service(&calls.service));
         for MethodCalls { service, method, counts, .. } in methods {
             let succeeded = counts.ended.saturating_sub(counts.failed + counts.errors);
             let totals = [succeeded, counts.errors, counts.failed + counts.refused];
@@ -57,34 +60,31 @@ impl MethodMetrics {
         counters.iter().zip(outcomes).for_each(|(counter, count)| counter.increment(count));
     }
 
-    /// Sets the running calls. Methods that are not listed have none.
+    /// Sets the running calls of these services' methods. Other methods have none.
     pub(crate) fn set_running(
         &mut self,
-        methods: &BTreeMap<(&'static str, &'static str), RunningSummary>,
+        services: impl Iterator<Item = Arc<ServedService>>,
+        now: Instant,
     ) {
-        for &(service, method) in methods.keys() {
-            let node = &self.node;
-            self.running.entry((service, method)).or_insert_with(|| {
-                let labels = [
-                    ("node", node.clone()),
-                    ("service", service.into()),
-                    ("method", method.into()),
-                ];
-                let count = gauge!("nebula_method_running", &labels);
-                (count, gauge!("nebula_method_oldest_seconds", &labels))
-            });
-        }
-        for (method, (count, oldest)) in &self.running {
-            let running = methods.get(method).copied().unwrap_or_default();
-            count.set(running.count);
-            oldest.set(running.oldest);
-        }
-    }
-}
+        let readings = services.flat_map(|served| {
+            served.info().methods().iter().map(move |info| {
+                let meter = served.activity().get(info.position());
+                let running = meter.map(|meter| meter.running(now)).unwrap_or_default();
+                // A stream may run for days, so its age does not indicate a stuck call.
+                let oldest = if info.has_streams() { 0.0 } else { running.oldest.as_secs_f64() };
+                ((served.info().service_name(), info.method_name()), [running.count.into(), oldest])
+            })
+        });
 
-impl Drop for MethodMetrics {
-    fn drop(&mut self) {
-        self.set_running(&BTreeMap::new());
+        self.running.replace(readings, |&(service, method)| {
+            let labels = [
+                ("node", self.node.clone()),
+                ("service", service.into()),
+                ("method", method.into()),
+            ];
+            ["nebula_method_running", "nebula_method_oldest_seconds"]
+                .map(|name| gauge!(name, &labels))
+        });
     }
 }
 

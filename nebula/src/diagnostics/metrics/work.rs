@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use metrics::{Gauge, Label, Unit, counter, describe_counter, describe_gauge, gauge};
+use metrics::{Label, Unit, counter, describe_counter, describe_gauge, gauge};
 use tokio::time::Instant;
 
+use super::Level;
 use crate::observe::WorkLog;
 use crate::observe::report::{WorkKind, WorkReport};
 use crate::observe::rules::WorkCondition;
@@ -14,17 +15,8 @@ type Reading = (&'static str, (&'static str, &'static str), f64);
 
 pub(crate) struct WorkMetrics {
     node: String,
-    gauges: BTreeMap<(WorkKind, String), Gauges>,
-}
-
-/// The gauges of one name, in the order of `readings`. Dropping them sets them to zero, so that
-/// idle work or a stopped node leaves no stale values.
-struct Gauges(Vec<Gauge>);
-
-impl Drop for Gauges {
-    fn drop(&mut self) {
-        self.0.iter().for_each(|gauge| gauge.set(0.0));
-    }
+    /// The gauges of each name, in the order of `readings`.
+    gauges: BTreeMap<(WorkKind, String), Vec<Level>>,
 }
 
 impl WorkMetrics {
@@ -63,19 +55,22 @@ impl WorkMetrics {
                         .map(|(key, value)| Label::new(key, value.to_owned())),
                 )
             };
+
             for (outcome, units) in meter.last_outcomes() {
                 counter!("nebula_work_total", labels(("outcome", outcome.as_str())))
                     .increment(units);
             }
+
             let readings = readings(&report);
             let key = (report.kind, report.name.clone());
             let register = || {
-                Gauges(
-                    readings.iter().map(|(name, label, _)| gauge!(*name, labels(*label))).collect(),
-                )
+                readings
+                    .iter()
+                    .map(|(name, label, _)| Level(gauge!(*name, labels(*label))))
+                    .collect()
             };
             let gauges = previous.remove(&key).unwrap_or_else(register);
-            gauges.0.iter().zip(readings).for_each(|(gauge, (.., value))| gauge.set(value));
+            gauges.iter().zip(readings).for_each(|(gauge, (.., value))| gauge.0.set(value));
             self.gauges.insert(key, gauges);
         }
     }

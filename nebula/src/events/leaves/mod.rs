@@ -120,7 +120,7 @@ impl Handler for InternalService {
 
 /// The time since this node started. The logs and their messages use this clock.
 pub(super) fn clock(node: &Node) -> Millis {
-    node.shared.history.started_at.elapsed().as_millis() as Millis
+    node.live().started_at.elapsed().as_millis() as Millis
 }
 
 /// Converts the error of a handler that this node has called directly, instead of through `call`.

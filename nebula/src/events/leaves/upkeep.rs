@@ -161,7 +161,7 @@ impl Receivers {
         let Some(known) = node.extensions().get::<Self>() else { return false };
         let view = node.mesh().view();
         let known = known.0.lock();
-        let departures = node.shared.history.departure_table.lock();
+        let departures = node.live().departures.lock();
         let may_run = |(record, lost_at): &Receiver| {
             receives(record, service)
                 && lost_at.is_none_or(|at| at.elapsed() < RETENTION)
@@ -217,7 +217,7 @@ impl KnownGroups {
     pub(crate) fn names(&self, node: &Node, event_service: &str) -> Vec<String> {
         let is_expected = |LastWorker { name, left_at }: &LastWorker| {
             left_at.is_none_or(|at| {
-                let departures = node.shared.history.departure_table.lock();
+                let departures = node.live().departures.lock();
                 at.elapsed() < RETENTION && departures.get(name).is_none_or(|d| !d.is_forgotten)
             })
         };

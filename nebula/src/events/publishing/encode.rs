@@ -79,10 +79,10 @@ pub(super) fn encode_shared<E: Event>(
 }
 
 /// Drops an event that failed to encode, and returns the error. An event that is nested too deeply
-/// goes to `drop_nested`, because its recursive drop could overflow the stack.
+/// goes to `drop_deep`, because its recursive drop could overflow the stack.
 pub(super) fn drop_invalid(event: impl Send + 'static, error: PublishError) -> PublishError {
     if matches!(&error, PublishError::Unencodable(error) if error.is_too_deep()) {
-        codec::drop_nested(event);
+        nebula_codec::drop_deep(Box::new(event));
     }
     error
 }

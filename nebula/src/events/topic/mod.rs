@@ -181,7 +181,7 @@ impl Topic {
             upload_admission: tokio::sync::Mutex::default(),
             import_admission: tokio::sync::Mutex::default(),
             is_via_hub: node.mesh().is_via_hub(),
-            node_started_at: node.shared.history.started_at,
+            node_started_at: node.live().started_at,
             changed: Notify::new(),
             metrics: TopicMetrics::new(node, E::INFO.name),
             receiver: tokio::sync::Mutex::default(),

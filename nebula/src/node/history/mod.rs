@@ -1,16 +1,14 @@
-//! A node's departures (nodes that left or were lost), past metrics and drain state, and the
+//! A node's past metrics and drain state, and the
 //! cluster's membership history, merged from several nodes.
 
 pub(crate) mod figures;
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use macula::sync::Mutex;
 use macula::{Incident, Mesh};
 use serde::{Deserialize, Serialize};
-use tokio::time::Instant;
 
 use super::history::figures::MetricsLog;
 use crate::cluster::Nodes;
@@ -37,11 +35,9 @@ pub struct ClusterHistory {
     pub witnesses: usize,
 }
 
-/// The departures, past metrics and drain state of one node.
-#[derive(Debug)]
+/// The past metrics of one node, and whether it is drained or excluded.
+#[derive(Debug, Default)]
 pub(crate) struct NodeHistory {
-    pub(crate) started_at: Instant,
-    pub(crate) departure_table: Arc<Mutex<DepartureTable>>,
     pub(crate) metrics: Mutex<MetricsLog>,
     pub(crate) is_drained: AtomicBool,
     /// The services that reject calls because of the drain.
@@ -58,17 +54,6 @@ pub(crate) struct DrainedService {
 }
 
 impl NodeHistory {
-    pub(crate) fn new(live: &LiveCluster) -> Self {
-        Self {
-            started_at: live.started_at,
-            departure_table: Arc::clone(&live.departures),
-            metrics: Mutex::default(),
-            is_drained: AtomicBool::new(false),
-            drained: Mutex::default(),
-            is_excluded: AtomicBool::new(false),
-        }
-    }
-
     pub(crate) fn is_drained(&self) -> bool {
         self.is_drained.load(Ordering::Relaxed)
     }

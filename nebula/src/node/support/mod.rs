@@ -1,4 +1,5 @@
-//! Helpers common to events, shared state and locks.
+//! Helpers that several optional parts share: spawning on the node's runtime, finding providers,
+//! stop hooks and error conversions.
 
 pub(crate) mod key;
 
@@ -117,11 +118,7 @@ macro_rules! impl_into_status_and_error {
             }
         }
 
-        impl From<$error> for crate::contract::error::Error {
-            fn from(error: $error) -> Self {
-                Self::from_display(&error).with_origin(error)
-            }
-        }
+        crate::contract::error::impl_into_error!($error);
     };
 }
 pub(crate) use impl_into_status_and_error;

@@ -107,7 +107,9 @@ impl CallEdge {
     pub(super) fn rotate(&mut self, now: Instant) -> bool {
         self.previous = std::mem::take(&mut self.current);
         for episode in [&mut self.failures, &mut self.errors] {
-            episode.take_if(|it| now.saturating_duration_since(it.last_end) > EPISODE_RETENTION);
+            episode.take_if(|episode| {
+                now.saturating_duration_since(episode.last_end) > EPISODE_RETENTION
+            });
         }
         self.previous.counts.ended + self.previous.unanswered > 0
             || self.failures.is_some()
@@ -150,7 +152,7 @@ fn record_in_episode(
         let (cause, message) = describe();
         (cause, truncated(&message, MAX_MESSAGE_BYTES).to_owned())
     };
-    episode.take_if(|it| it.consecutive == 0 && now > it.last_end + EPISODE_GAP);
+    episode.take_if(|episode| episode.consecutive == 0 && now > episode.last_end + EPISODE_GAP);
     let episode = episode.get_or_insert_with(|| {
         let (cause, message) = describe();
         Box::new(Episode {

@@ -8,7 +8,7 @@
 //! Limits: at most 4,096 edges, and 1,024 more for calls that fail. Further calls are counted
 //! without their caller and node. Calls by name add at most 2,048 methods.
 
-// Control flow: `client/statistics.rs` records each outcome in an edge (`edge.rs`) of its method.
+// Control flow: `call/outcome/statistics.rs` records each outcome in an edge (`edge.rs`) of its method.
 // Once a second, `diagnostics/monitor.rs` flushes the local calls into the served calls (`served.rs`).
 // The CLI decides what is failing, in `rows/edges.rs`.
 
@@ -101,7 +101,8 @@ impl CallTable {
     /// typed clients are always counted, because the program bounds their number.
     pub(crate) fn get(
         &self,
-        (service, method): (&str, &str),
+        service: &str,
+        method: &str,
         is_typed: bool,
         local_node: &(NodeId, Arc<str>),
     ) -> Option<Arc<MethodStatistics>> {
@@ -156,13 +157,19 @@ impl CallTable {
         windows.push_front((now, served::by_method(self.served_totals(remote()))));
     }
 
-    pub(crate) fn log_failure(&self, names: (&str, &str), cause: &str, error: &dyn Display) {
+    pub(crate) fn log_failure(
+        &self,
+        service: &str,
+        method: &str,
+        cause: &str,
+        error: &dyn Display,
+    ) {
         let now = Instant::now();
         if self.failed.lock().front().is_some_and(|(last, _)| now < *last + MIN_LOG_INTERVAL) {
             return;
         }
         let error = truncated(&error.to_string(), MAX_ERROR_BYTES).to_owned();
-        let [service, method, cause] = [names.0, names.1, cause].map(str::to_owned);
+        let [service, method, cause] = [service, method, cause].map(str::to_owned);
         let mut failed = self.failed.lock();
         failed.truncate(MAX_FAILED_CALLS - 1);
         failed.push_front((now, FailedCall { age: Duration::ZERO, service, method, error, cause }));

@@ -30,8 +30,12 @@ impl CallTable {
         let mut calls = remote;
         let mut local = self.served.lock().clone();
         for MethodCalls { service, method, counts, .. } in &mut calls {
-            counts
-                .add(&local.get_mut(service).and_then(|it| it.remove(method)).unwrap_or_default());
+            counts.add(
+                &local
+                    .get_mut(service)
+                    .and_then(|methods| methods.remove(method))
+                    .unwrap_or_default(),
+            );
         }
         for (service, methods) in local {
             let new = |(method, counts)| MethodCalls::new(service.clone(), method, counts);
@@ -46,7 +50,7 @@ impl CallTable {
         let windows = self.windows.lock();
         let Some((start, before)) = windows.back() else { return (Duration::ZERO, calls) };
         for MethodCalls { service, method, counts, .. } in &mut calls {
-            if let Some(before) = before.get(service).and_then(|it| it.get(method)) {
+            if let Some(before) = before.get(service).and_then(|methods| methods.get(method)) {
                 *counts = counts.since(before);
             }
         }

@@ -23,7 +23,7 @@ fn record(
 #[test]
 fn table_is_bounded_with_1000_methods_on_200_nodes_and_keeps_failing_edges() {
     let (all, now) = (CallTable::default(), Instant::now());
-    let method = |n: usize| all.get(("Users", &format!("m{n}")), false, &own()).unwrap();
+    let method = |n: usize| all.get("Users", &format!("m{n}"), false, &own()).unwrap();
     for n in 0..1000 {
         let method = method(n);
         (0..200).for_each(|node| record(&method, node, WorkOutcome::Succeeded, SECOND, now));
@@ -46,16 +46,16 @@ fn table_is_bounded_with_1000_methods_on_200_nodes_and_keeps_failing_edges() {
 #[test]
 fn calls_by_name_add_a_bounded_number_of_methods() {
     let all = CallTable::default();
-    let added = (0..3000).filter_map(|n| all.get(("Users", &n.to_string()), false, &own()));
+    let added = (0..3000).filter_map(|n| all.get("Users", &n.to_string(), false, &own()));
     assert_eq!(added.count(), MAX_METHODS);
-    assert!(all.get(("Users", "typed"), true, &own()).is_some());
-    assert!(all.get(("nebula.node", "report"), true, &own()).is_none());
+    assert!(all.get("Users", "typed", true, &own()).is_some());
+    assert!(all.get("nebula.node", "report", true, &own()).is_none());
 }
 
 #[test]
 fn span_of_a_series_is_measured_between_call_starts() {
     let (all, now) = (CallTable::default(), Instant::now());
-    let method = all.get(("Users", "find"), true, &own()).unwrap();
+    let method = all.get("Users", "find", true, &own()).unwrap();
     let symptom = |at| all.report(at).1[0].last_failure.clone().unwrap();
     // A burst: some calls are rejected immediately, and others time out later.
     record(&method, 1, TIMEOUT, Duration::ZERO, now);
@@ -74,7 +74,7 @@ fn span_of_a_series_is_measured_between_call_starts() {
 #[test]
 fn local_calls_are_counted_exactly_although_few_are_sampled() {
     let (all, now) = (CallTable::default(), Instant::now());
-    let method = all.get(("Users", "find"), true, &own()).unwrap();
+    let method = all.get("Users", "find", true, &own()).unwrap();
     for calls in [1, 31, 33, 1000] {
         (0..calls).for_each(|_| method.count_local(now, || None));
         let mut flushed = FlushedCalls::default();
@@ -87,7 +87,7 @@ fn local_calls_are_counted_exactly_although_few_are_sampled() {
 #[test]
 fn cancelled_local_call_is_not_a_failure_of_the_method() {
     let (all, now) = (CallTable::default(), Instant::now());
-    let method = all.get(("Users", "find"), true, &own()).unwrap();
+    let method = all.get("Users", "find", true, &own()).unwrap();
     for outcome in [WorkOutcome::Cancelled, WorkOutcome::Unanswered] {
         // Node 255 is the local node.
         record(&method, 255, outcome, SECOND, now);
@@ -100,7 +100,7 @@ fn cancelled_local_call_is_not_a_failure_of_the_method() {
 #[tokio::test(start_paused = true)]
 async fn served_and_outgoing_calls_share_a_window() {
     let all = CallTable::default();
-    let method = all.get(("Users", "find"), true, &own()).unwrap();
+    let method = all.get("Users", "find", true, &own()).unwrap();
     all.rotate(Instant::now(), Vec::new);
     for second in 1..100 {
         tokio::time::sleep(SECOND).await;

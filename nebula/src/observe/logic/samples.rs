@@ -82,7 +82,9 @@ impl SampleStore {
             let age = |group: &VecDeque<(Instant, _)>| {
                 group.front().map(|(at, _)| now.saturating_duration_since(*at))
             };
-            if let Some(group) = self.groups.values_mut().max_by_key(|it| (it.len(), age(it))) {
+            if let Some(group) =
+                self.groups.values_mut().max_by_key(|group| (group.len(), age(group)))
+            {
                 group.pop_front();
                 if group.len() < group.capacity() / 4 {
                     group.shrink_to_fit();
@@ -111,7 +113,7 @@ impl SampleStore {
         let group = self.groups.get(&(name.clone(), class)).into_iter().flatten().rev();
         group
             .take_while(move |(at, _)| now.saturating_duration_since(*at) <= max_age)
-            .map(|it| &it.1)
+            .map(|(_, sample)| sample)
     }
 
     pub(in crate::observe) fn find(
@@ -120,8 +122,8 @@ impl SampleStore {
         trace_id: Option<&str>,
     ) -> WorkSamples {
         let samples = self.groups.values().flatten().map(|(_, sample)| sample).filter(|sample| {
-            name.is_none_or(|it| it == sample.name)
-                && trace_id.is_none_or(|it| it == sample.trace_id)
+            name.is_none_or(|name| name == sample.name)
+                && trace_id.is_none_or(|id| id == sample.trace_id)
         });
         let trace_id = trace_id.and_then(|id| u128::from_str_radix(id, 16).ok());
         let links = self.links.iter().filter(|(span, _)| Some(span.trace_number()) == trace_id);

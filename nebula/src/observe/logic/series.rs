@@ -52,8 +52,9 @@ impl Window {
         let mut sum = Self::default();
         windows.into_iter().for_each(|window| sum.add(window));
         let count = |outcome| sum.outcomes.get(&outcome).copied().unwrap_or(0);
-        let failures = sum.outcomes.iter().filter(|(it, _)| matches!(it, WorkOutcome::Failed(_)));
-        let [p50, p75, p90, p99] = [50, 75, 90, 99].map(|it| sum.durations.percentile(it));
+        let failures =
+            sum.outcomes.iter().filter(|(outcome, _)| matches!(outcome, WorkOutcome::Failed(_)));
+        let [p50, p75, p90, p99] = [50, 75, 90, 99].map(|rank| sum.durations.percentile(rank));
         WorkCounts {
             window: sum.length,
             active: sum.active,
@@ -117,7 +118,8 @@ impl Series {
             newest.is_unusual = is_unusual || counts.has_many_failures();
         }
         if self.recent.len() > RECENT_WINDOWS as usize
-            && let Some(oldest) = self.recent.pop_front().filter(|it| !it.is_unusual && !is_unusual)
+            && let Some(oldest) =
+                self.recent.pop_front().filter(|window| !window.is_unusual && !is_unusual)
         {
             self.add_to_baseline(&oldest);
         }

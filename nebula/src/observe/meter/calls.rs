@@ -27,10 +27,10 @@ impl WorkMeter {
 
     fn finish_stream(&self, mut unit: Unit, outcome: WorkOutcome, error: &dyn fmt::Display) {
         let item_error = unit.details.as_mut().and_then(|details| details.item_error.take());
-        match (item_error.as_ref().and_then(|it| it.get()), outcome) {
+        match (item_error.as_ref().and_then(|error| error.get()), outcome) {
             // A reader often leaves at the first error.
             (Some((http, message)), WorkOutcome::Succeeded | WorkOutcome::Cancelled) => {
-                self.finish(unit, WorkOutcome::from_error(*http, message), message);
+                self.finish(unit, WorkOutcome::from_error(*http), message);
             }
             _ => self.finish(unit, outcome, error),
         }
@@ -47,7 +47,7 @@ impl WorkMeter {
         // Application code runs under no lock.
         drop(state);
         let (http, message) = describe();
-        let outcome = WorkOutcome::from_error(http, &message);
+        let outcome = WorkOutcome::from_error(http);
         let mut state = self.state.lock();
         state.series.current.count(outcome, 1);
         if state.served.estimate().is_none() {

@@ -25,7 +25,6 @@ use tokio::time::Instant;
 
 use crate::cluster::live::LiveCluster;
 use crate::cluster::logic::contact::{Contact, Doubt, STALL_LIMIT};
-use crate::cluster::logic::departures::table_time;
 use crate::cluster::logic::roster::ProviderList;
 use crate::contract::wire_keys::PROVIDERS_HEADER;
 use crate::serve::plugin::{Hooks, Inbound, Plugin, Refusal};
@@ -70,7 +69,6 @@ struct Pass {
 pub(crate) struct Freshness {
     mesh: Mesh,
     live: Arc<LiveCluster>,
-    node_started_at: Instant,
     service: Arc<str>,
     /// Also held while `progress` and `pass` change, so that they agree.
     contact: Mutex<Contact>,
@@ -82,11 +80,11 @@ pub(crate) struct Freshness {
 impl Freshness {
     pub(crate) fn new(node: &ServingNode, service: Arc<str>) -> Self {
         let mesh = node.mesh.clone();
-        let (live, node_started_at) = (Arc::clone(&node.live), node.started_at);
+        let live = Arc::clone(&node.live);
         let hash = Some(service_hash(&service));
         let contact = Mutex::new(Contact::new(mesh.id(), hash, STALL_LIMIT, Instant::now()));
         let (progress, pass) = Default::default();
-        Self { mesh, live, node_started_at, service, contact, progress, pass }
+        Self { mesh, live, service, contact, progress, pass }
     }
 
     pub(crate) fn watch(&self) -> watch::Receiver<Progress> {
@@ -159,8 +157,7 @@ impl Freshness {
             nodes.iter().filter(|node| node.runtime().is_some_and(|run| run.uptime >= age)).count()
         };
         let table = self.live.departures.lock();
-        let time = table_time(self.node_started_at.elapsed());
-        let inherited = contact.inherited_holders((&table, time), survivors);
+        let inherited = contact.inherited_holders(&table, self.live.table_time(), survivors);
         ProviderList::new(contact.lease_holders(now).chain(inherited).chain(once(self.mesh.name())))
     }
 

@@ -1,4 +1,5 @@
-//! Runs one admitted call: polls its handler through the plugins, and records its span and statistics.
+//! Runs one admitted call: polls its handler through the plugins, and records its span and
+//! statistics.
 
 pub(crate) mod activity;
 pub(crate) mod running;

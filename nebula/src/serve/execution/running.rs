@@ -69,23 +69,33 @@ pub(crate) enum Unfinished {
     Failed(Box<Failure>),
 }
 
+/// The method that a call runs.
+#[derive(Clone, Copy)]
+pub(crate) struct Callee<'a> {
+    pub(crate) served: &'a Arc<ServedService>,
+    pub(crate) method_index: u16,
+    /// The start of the call, if its caller is local.
+    pub(crate) local_start: Option<&'a Instant>,
+}
+
 /// Starts a call and polls it once. Many calls complete on the first poll, so the call's state is
 /// built only if the call is still pending. The reply is stored in `values`; the reply headers are
-/// returned. `local_start` is the start of the call if its caller is local.
+/// returned.
 // Inlined into the caller: benchmarks count the instructions of this path.
 #[inline(always)]
 #[expect(clippy::result_large_err, reason = "see `Unfinished`")]
 pub(crate) fn poll_in_place(
-    (served, method_index, local_start): (&Arc<ServedService>, u16, Option<&Instant>),
+    callee: Callee<'_>,
     cx: impl FnOnce() -> Context,
     mut scope: HandlerScope,
     values: &mut dyn TypedPayload,
     task: &mut TaskContext<'_>,
 ) -> Result<Headers, Unfinished> {
+    let Callee { served, method_index, .. } = callee;
     scope.set_service(served.info());
     if !served.chain().has_no_call_hooks() {
         cold_path();
-        return poll_with_plugins((served, method_index, local_start), cx, scope, values, task);
+        return poll_with_plugins(callee, cx, scope, values, task);
     }
 
     let mut handler = None;
@@ -103,24 +113,20 @@ pub(crate) fn poll_in_place(
     }
 
     cold_path();
-    Err(unfinished(
-        polled,
-        handler.map(HandlerExecution::Handler),
-        scope,
-        (served, method_index, local_start),
-    ))
+    Err(unfinished(polled, handler.map(HandlerExecution::Handler), scope, callee))
 }
 
 /// Like `poll_in_place`, but with plugins.
 #[inline(never)]
 #[expect(clippy::result_large_err, reason = "see `Unfinished`")]
 fn poll_with_plugins(
-    (served, method_index, local_start): (&Arc<ServedService>, u16, Option<&Instant>),
+    callee: Callee<'_>,
     cx: impl FnOnce() -> Context,
     mut scope: HandlerScope,
     values: &mut dyn TypedPayload,
     task: &mut TaskContext<'_>,
 ) -> Result<Headers, Unfinished> {
+    let Callee { served, method_index, local_start } = callee;
     let mut execution = None;
     let first_poll = || {
         begin_with_plugins(
@@ -139,7 +145,7 @@ fn poll_with_plugins(
         return Ok(scope.end());
     }
 
-    Err(unfinished(polled, execution, scope, (served, method_index, local_start)))
+    Err(unfinished(polled, execution, scope, callee))
 }
 
 /// Builds the state of a call that is pending after its first poll, or records its failure.
@@ -150,8 +156,9 @@ fn unfinished(
     polled: thread::Result<Poll<Result<(), Box<Failure>>>>,
     execution: Option<HandlerExecution>,
     scope: HandlerScope,
-    (served, method_index, local_start): (&ServedService, u16, Option<&Instant>),
+    callee: Callee<'_>,
 ) -> Unfinished {
+    let Callee { served, method_index, local_start } = callee;
     let is_local = local_start.is_some();
     let meter = served.meter(method_index);
     let started = local_start.copied().or_else(|| scope.existing_control()?.started_at());

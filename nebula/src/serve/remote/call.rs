@@ -27,7 +27,7 @@ use crate::contract::payload::values::TypedPayload;
 use crate::contract::wire_keys::{CODEC_HEADER, KEEP_DEADLINE_HEADER};
 use crate::observe::running::Unit;
 use crate::serve::execution::activity::{record_error, record_undecodable, with_queueing};
-use crate::serve::execution::running::{RunningCall, Unfinished, decode, poll_in_place};
+use crate::serve::execution::running::{Callee, RunningCall, Unfinished, decode, poll_in_place};
 use crate::serve::execution::span::ServerSpan;
 use crate::serve::execution::stream_stop::StopWatcher;
 use crate::serve::served::ServedService;
@@ -76,9 +76,11 @@ struct ReplyFormat {
 /// `waker` is used for the first poll. Without one, the call is returned unpolled.
 #[inline]
 pub(crate) fn start_call(
-    (served, method_index): (Arc<ServedService>, u16),
+    served: Arc<ServedService>,
+    method_index: u16,
     mut cx: Context,
-    (encoding, args): (CallEncoding, &Bytes),
+    encoding: CallEncoding,
+    args: &Bytes,
     waker: Option<&Waker>,
 ) -> Result<Handled, HandlerError> {
     let mut values = decode(&served, method_index, encoding.codec(), args).map_err(|failure| {
@@ -118,8 +120,8 @@ pub(crate) fn start_call(
     let scope = cx.scope();
     let request_headers = cx.unrecorded_headers().clone();
     let task = &mut task::Context::from_waker(waker);
-    let local_start = None;
-    match poll_in_place((&served, method_index, local_start), || cx, scope, &mut *values, task) {
+    let callee = Callee { served: &served, method_index, local_start: None };
+    match poll_in_place(callee, || cx, scope, &mut *values, task) {
         Ok(headers) => {
             if values.is_error() {
                 let unit =

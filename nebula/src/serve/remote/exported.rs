@@ -212,7 +212,7 @@ impl ExportedService {
                 .map_err(|error| HandlerError::Malformed(error.to_string()))?,
             None => call.body,
         };
-        start_call((served.into_arc(), method_index), cx, (encoding, &body), waker)
+        start_call(served.into_arc(), method_index, cx, encoding, &body, waker)
     }
 
     /// Returns the current service, if it accepts calls.

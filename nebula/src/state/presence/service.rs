@@ -32,9 +32,9 @@ pub(super) fn presence_hub(node: &Node) -> Arc<ObjectHub<PresenceState>> {
         // No peer would send its entries to this node, or take this node's.
         hub.close(SharedError::NodeStopped);
     } else if is_new {
-        let service = (SERVICE, Service::new(PresenceService(Arc::clone(&hub))));
+        let service = Service::new(PresenceService(Arc::clone(&hub)));
         let client = PresenceExchangeClient::new(node);
-        spawn(node, Arc::clone(&hub).replicate(node.clone(), service, run_id, client));
+        spawn(node, Arc::clone(&hub).replicate(node.clone(), SERVICE, service, run_id, client));
     }
 
     hub

@@ -5,7 +5,6 @@
 //! also updates the stored version vector (`Seen`: the last change seen from each writer). The
 //! first save, and any save after a failure, writes all keys.
 
-#[cfg(feature = "persist")]
 mod database;
 
 use std::path::PathBuf;

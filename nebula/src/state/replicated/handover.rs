@@ -11,7 +11,6 @@
 
 use std::time::{Duration, SystemTime};
 
-use futures_util::future::BoxFuture;
 use macula::directory::NodeStatus;
 use nebula_util::discard::Discard as _;
 use tokio::time::{Instant, timeout};
@@ -38,20 +37,9 @@ const PHASE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for the second phase and the last save together, because a disk may hang.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(70);
 
-/// Takes the node's replica, if it has one, through a stage of the shutdown.
-pub(crate) async fn hand_over(node: &Node, stage: Stage) {
-    if let Some(hand_over) = node.extensions().get::<HandOverHook>() {
-        hand_over.0(node, stage).await;
-    }
-}
-
-/// Points to [`hand_over_replica`] once a node has a replica. A direct call would link the
-/// replication code into every program.
-pub(super) struct HandOverHook(pub(super) fn(&Node, Stage) -> BoxFuture<'_, ()>);
-
 /// Performs the first run at `Stage::Replicate`. At any other stage, performs the second run,
 /// closes the replica and saves it.
-pub(super) async fn hand_over_replica(node: &Node, stage: Stage) {
+pub(crate) async fn hand_over(node: &Node, stage: Stage) {
     let Some(hub) = node.extensions().get::<ReplicatedHub>() else { return };
     if let Stage::Replicate = stage {
         let is_push_only = false;

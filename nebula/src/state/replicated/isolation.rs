@@ -9,6 +9,6 @@ pub(super) fn is_isolated(node: &Node) -> bool {
 
 /// Whether a replica that has disappeared may only be partitioned.
 pub(super) fn has_lost_replica(node: &Node) -> bool {
-    let departures = node.history().departure_table.lock();
+    let departures = node.live().departures.lock();
     departures.iter().any(|lost| lost.may_still_run() && lost.was_replica != Some(false))
 }

@@ -41,17 +41,13 @@ pub(super) use reclaim::request_reclaim;
 
 /// The error that prevents a node's on-disk copy from being updated.
 pub(crate) fn storage_error(node: &Node) -> Option<String> {
-    if !cfg!(feature = "persist") {
-        // There is no on-disk copy. Returning early keeps the code below out of programs without
-        // shared state.
-        return None;
-    }
     node.extensions().get::<service::ReplicatedHub>()?.with(|state| state.storage_error.clone())
 }
 
 /// Why the initial sync of a node is overdue.
 pub(crate) fn sync_delay(node: &Node) -> Option<String> {
-    node.extensions().get::<service::SyncDelayHook>()?.0(node)
+    let hub = node.extensions().get::<service::ReplicatedHub>()?;
+    hub.with(|state| state.initial_sync.is_overdue().then(|| state.describe_sync_delay()))
 }
 
 /// Starts replication with other nodes, unless already started.

@@ -10,7 +10,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::FutureExt as _;
 use macula::identity::NodeId;
 use macula_macros::{api, service};
 use serde::{Deserialize, Serialize};
@@ -19,7 +18,6 @@ use tokio::time::sleep;
 
 use super::custody::run_maintenance;
 use super::fetch::{OutgoingTransfers, first_chunk, run_anti_entropy};
-use super::handover::{HandOverHook, hand_over_replica};
 use super::logic::exchange::{Answer, Message, ReplicatedState};
 use super::logic::replica::Replica;
 use super::logic::versions::{ChangeId, Seen};
@@ -63,11 +61,6 @@ impl ReplicatedHub {
 
     /// Like [`for_node`](Self::for_node). `prepare` runs before a new hub answers any peer.
     pub(super) fn prepare(node: &Node, prepare: impl FnOnce(&mut ReplicatedState)) -> Arc<Self> {
-        node.extensions().get_or_insert_with(|| {
-            HandOverHook(|node, stage| hand_over_replica(node, stage).boxed())
-        });
-        node.extensions().get_or_insert_with(|| SyncDelayHook(describe_overdue_sync));
-
         let mut is_new = false;
         let hub = node.extensions().get_or_insert_with(|| {
             is_new = true;
@@ -88,10 +81,13 @@ impl ReplicatedHub {
         hub.with(prepare);
         if is_new {
             let handler = ReplicaService { hub: Arc::clone(&hub), upgrade_node: node.downgrade() };
-            let service = (SERVICE, Service::new(handler));
+            let service = Service::new(handler);
             let client = ReplicaContractClient::new(node);
             let writer_id = hub.with(|state| state.replica.writer());
-            spawn(node, Arc::clone(&hub.hub).replicate(node.clone(), service, writer_id, client));
+            spawn(
+                node,
+                Arc::clone(&hub.hub).replicate(node.clone(), SERVICE, service, writer_id, client),
+            );
             spawn(node, run_anti_entropy(Arc::clone(&hub), node.clone()));
             spawn(node, run_maintenance(Arc::clone(&hub), node.clone()));
             spawn(node, Arc::clone(&hub).flush_counters());
@@ -112,15 +108,6 @@ impl ReplicatedHub {
             sleep(COUNTER_FLUSH_INTERVAL).await;
         }
     }
-}
-
-/// Points to `describe_overdue_sync` once a node has a replica. As with [`HandOverHook`], a direct
-/// call would link the replication code into every program.
-pub(super) struct SyncDelayHook(pub(super) fn(&Node) -> Option<String>);
-
-fn describe_overdue_sync(node: &Node) -> Option<String> {
-    let hub = node.extensions().get::<ReplicatedHub>()?;
-    hub.with(|state| state.initial_sync.is_overdue().then(|| state.describe_sync_delay()))
 }
 
 impl Deref for ReplicatedHub {

@@ -108,9 +108,10 @@ pub(super) fn describe(
                 EntryHandling::Field(field) if field != *name => Some((field, (*name).to_owned())),
                 _ => None,
             };
-            let struct_names = names.iter().filter(|it| keys.iter().all(|key| it.contains(key)));
+            let struct_names =
+                names.iter().filter(|fields| keys.iter().all(|key| fields.contains(key)));
             let unused = BTreeSet::from_iter(
-                struct_names.copied().flatten().filter(|it| !keys.contains(*it)),
+                struct_names.copied().flatten().filter(|name| !keys.contains(*name)),
             );
             let aliases = Vec::from_iter(unused.into_iter().filter_map(alias));
             for (key, value) in map.entries() {

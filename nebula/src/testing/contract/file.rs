@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
 use std::path::Path;
 
+use nebula_util::text::decode;
 use serde::Deserialize;
 
 /// The comment at the beginning of each file.
@@ -103,13 +104,13 @@ impl ContractFile {
 
     /// Reads a file; `None` if it does not exist.
     pub(super) fn load(path: &Path) -> Result<Option<Self>, String> {
-        let text = match fs::read_to_string(path) {
+        let text = match fs::read(path).and_then(|bytes| decode(&bytes).map_err(io::Error::other)) {
             Ok(text) => text,
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(format!("cannot read {}: {error}", path.display())),
         };
         let advice = "restore it from the repository, or delete it and run the test again";
-        let file: Self = toml::from_str(text.trim_start_matches('\u{feff}')).map_err(|error| {
+        let file: Self = toml::from_str(&text).map_err(|error| {
             format!("invalid contract file {}: {error}\n{advice}", path.display())
         })?;
         match file.format {

@@ -38,13 +38,14 @@ impl Incompatibilities {
     ) {
         let TypeSamples { values, names, .. } = &(ty.samples)();
         let flattened = values.iter().filter(|value| has_indefinite_map(value));
-        let flattened = &Vec::from_iter(flattened.filter_map(|it| CborTree::parse(&mut &it[..])));
+        let flattened =
+            &Vec::from_iter(flattened.filter_map(|sample| CborTree::parse(&mut &sample[..])));
         let mut released_paths = FieldPaths::default();
         released
             .samples
             .iter()
-            .filter_map(|it| from_hex(it))
-            .for_each(|it| released_paths.add(&it));
+            .filter_map(|sample| from_hex(sample))
+            .for_each(|sample| released_paths.add(&sample));
         let compared_structs = &mut BTreeSet::new();
         for text in &released.samples {
             let sample = from_hex(text).unwrap_or_default();
@@ -188,9 +189,11 @@ impl<'a> Comparison<'a> {
             self.old.write_replacing(old, &completed, &mut bytes);
             let Ok(bytes) = (self.ty.round_trip)(&bytes) else { continue };
             let tree = CborTree::parse(&mut &bytes[..]);
-            let arrived = tree.as_ref().and_then(|it| it.at(new_path)).map(CborTree::field_names);
-            let Some(arrived) = arrived.filter(|it| it.is_superset(&kept)) else { continue };
-            let mut revealed = BTreeSet::from_iter(arrived.iter().copied().filter(|it| is_new(it)));
+            let arrived =
+                tree.as_ref().and_then(|tree| tree.at(new_path)).map(CborTree::field_names);
+            let Some(arrived) = arrived.filter(|names| names.is_superset(&kept)) else { continue };
+            let mut revealed =
+                BTreeSet::from_iter(arrived.iter().copied().filter(|name| is_new(name)));
             revealed.retain(|name| self.released_paths.lacks(&format!("{old_path}/{name}")));
             for name in sent.difference(&kept).filter(|_| !revealed.is_empty()) {
                 let path = format!("{old_path}/{name}");
@@ -223,7 +226,8 @@ impl<'a> Comparison<'a> {
 
     /// Checks a field that the current type reads through an alias.
     fn check_renamed(&mut self, path: &str, old: &str, new: &str, new_path: &str) {
-        let has_alias = self.old_fields(path).flat_map(|field| &field.aliases).any(|it| it == new);
+        let has_alias =
+            self.old_fields(path).flat_map(|field| &field.aliases).any(|alias| alias == new);
         if has_alias || self.is_intended(old, new) {
             let paths = [path, new_path].map(|path| format!("{}{path}", self.released.path));
             self.incompatibilities.safely_renamed.extend(paths);
@@ -259,7 +263,8 @@ impl<'a> Comparison<'a> {
         let differs = |old: &Field| (old.omitted || new.omitted) && old.default != new.default;
         let Some(old) = self.old_fields(path).next() else { return };
         if self.old_fields(path).all(differs) {
-            let [old, new] = [old, new].map(|it| it.default.as_deref().unwrap_or("no default"));
+            let [old, new] =
+                [old, new].map(|field| field.default.as_deref().unwrap_or("no default"));
             let reason = format!(
                 "`{}` is not sent while it has its default (`skip_serializing_if`), and that has \
                  changed from {old} to {new}; change a default only while both releases send it",

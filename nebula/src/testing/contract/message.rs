@@ -122,7 +122,8 @@ impl Message<'_> {
     /// Extracts the samples of each type from a file that has only samples of whole messages.
     fn split_samples(&self, released: &Samples) -> Vec<TypeFile> {
         let samples = Vec::from_iter(released.samples.iter().filter_map(|sample| from_hex(sample)));
-        let trees = Vec::from_iter(samples.iter().filter_map(|it| CborTree::parse(&mut &it[..])));
+        let trees =
+            Vec::from_iter(samples.iter().filter_map(|sample| CborTree::parse(&mut &sample[..])));
         let paths: Vec<_> = match trees.first().filter(|_| self.is_positional) {
             Some(arguments) => arguments.children("").into_iter().map(|(path, _)| path).collect(),
             None => self.types.iter().map(|ty| ty.path.clone()).collect(),

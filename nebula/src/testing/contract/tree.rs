@@ -81,7 +81,9 @@ impl<'b> CborTree<'b> {
             Self::Leaf(_) => Vec::new(),
             Self::Some(inner) => vec![(path.to_owned(), inner)],
             Self::List(list) => list.iter().map(|item| (format!("{path}/[]"), item)).collect(),
-            Self::Map(map) => map.iter().map(|(key, it)| (key.entry_path(path), it)).collect(),
+            Self::Map(map) => {
+                map.iter().map(|(key, value)| (key.entry_path(path), value)).collect()
+            }
         }
     }
 

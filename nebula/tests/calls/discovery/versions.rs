@@ -93,7 +93,7 @@ async fn only_nodes_with_the_required_version_are_called() {
     assert_eq!(available.iter().map(|node| &*node.name).collect::<Vec<_>>(), ["new", "newer"]);
     let requirement: VersionRequirement = ">=1.2".parse().unwrap();
     let instances = web.cluster().instances("Users").into_iter();
-    let met: Vec<_> = instances.filter(|instance| instance.meets(&requirement)).collect();
+    let met: Vec<_> = instances.filter(|instance| requirement.takes(&instance.version)).collect();
     assert_eq!(names(&met), ["new", "newer"]);
 
     let error = users.version(">=3").unwrap().whoami().timeout(SECOND).await.unwrap_err();

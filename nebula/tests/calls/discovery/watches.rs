@@ -51,7 +51,6 @@ async fn instance_and_node_watches_yield_only_changes_of_their_service() {
     assert_eq!(names(&users.changed().await.unwrap()), ["db", "third"]);
     service.stop().await.unwrap();
     assert_eq!(names(&users.changed().await.unwrap()), ["third"]);
-    assert_eq!(users.now(), web.cluster().instances("Users"));
     cluster.kill(&third);
     assert!(users.changed().await.unwrap().is_empty());
     assert_eq!(services.changed().await.unwrap(), ["Diary"]);

@@ -79,8 +79,6 @@ fn missing_stale_or_invalid_gauge_is_never_zero() {
         };
         assert_eq!(seen().await.gauge("free"), None);
         gauge.add(2.0);
-        let error = gauge.try_set(f64::NAN).unwrap_err().to_string();
-        assert!(error.starts_with("invalid gauge value NaN"), "{error}");
         sleep(ms(60_000)).await;
         let info = seen().await;
         assert_eq!((info.gauge("free"), info.gauge("other")), (Some(2.0), None));

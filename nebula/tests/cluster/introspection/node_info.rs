@@ -30,11 +30,11 @@ async fn node_info_contains_the_name_tags_services_and_runtime_sample() {
     let (_cluster, web, db) = two().await;
     // NOD-02
     let own = entry(&web, &web).unwrap();
-    assert_eq!((own.name(), own.short_name(), own.host()), ("web@h1", "web", Some("h1")));
+    assert_eq!((own.name(), own.short_name()), ("web@h1", "web"));
     assert_eq!(own.tags().iter().map(String::as_str).collect::<Vec<_>>(), ["edge", "web"]);
     assert!(own.connected() && own.is_self() && !own.draining());
     let other = entry(&web, &db).unwrap();
-    assert_eq!((other.name(), other.short_name(), other.host()), ("db@h2", "db", Some("h2")));
+    assert_eq!((other.name(), other.short_name()), ("db@h2", "db"));
     assert!(other.has_tag("db") && other.connected() && !other.is_self());
     assert_eq!(other.services().collect::<Vec<_>>(), ["Shop"]);
     // NOD-01
@@ -60,7 +60,7 @@ async fn snapshot_of_nodes_stays_unchanged_when_a_node_drains() {
     assert_eq!(one.by_name("db@h2").unwrap().id(), db.id());
     // NOD-04
     assert_eq!((one.len(), one.iter().len(), one.is_empty()), (2, 2, false));
-    assert_eq!(one.with_tag("edge").count(), 1);
+    assert_eq!(one.matching(&tag("edge")).count(), 1);
     assert_eq!(one.matching(&(Selector::any() & !named("db"))).count(), 1);
     // A later snapshot is a new value, and the first one stays valid.
     let begun = Instant::now();
@@ -87,7 +87,7 @@ async fn runtime_sample_is_replaced_by_a_new_one_and_removed_by_an_invalid_one()
     wait_for_nodes(&web, 2).await;
     until("known", || found().is_some()).await;
     let newcomer = found().unwrap();
-    assert_eq!((newcomer.host(), newcomer.has_tag("odd")), (Some("h2"), true));
+    assert!(newcomer.name().ends_with("@h2") && newcomer.has_tag("odd"));
     assert!(newcomer.runtime().is_none() && newcomer.last_seen().is_none());
     assert_eq!((newcomer.memory_permille(), newcomer.cpu_permille()), (1001, 1001));
 
@@ -122,7 +122,7 @@ async fn unresponsive_node_keeps_its_tags_and_last_sample_until_it_is_declared_d
     });
     until("db is unresponsive", || entry(&web, &db).is_some_and(|db| !db.connected())).await;
     let after = entry(&web, &db).unwrap();
-    assert_eq!((after.tags(), after.host()), (before.tags(), Some("h2")));
+    assert_eq!((after.tags(), after.name()), (before.tags(), before.name()));
     assert!(after.runtime().is_some());
     sleep(Duration::from_secs(2)).await;
     if let Some(later) = entry(&web, &db) {
@@ -149,7 +149,7 @@ async fn pick_closure_receives_a_serving_node_as_soon_as_it_is_available() {
     let picked = shop.any().pick(|nodes: Nodes| {
         let names: Vec<_> = nodes.iter().map(|node| node.name().to_owned()).collect();
         assert_eq!(names, ["db@h2"]);
-        nodes.with_tag("db").next()
+        nodes.matching(&tag("db")).next()
     });
     assert_eq!(picked.await.unwrap(), 3);
     // Programs can build the same types to test their closures.

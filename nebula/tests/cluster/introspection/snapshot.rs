@@ -29,7 +29,7 @@ fn lost_and_declared_nodes_are_known_but_not_connected() {
         let job = cluster.node("job").start().await;
         cluster.settle().await;
         assert_eq!(disconnected(&web), ["db-2", "db-3"]);
-        assert_eq!(web.cluster().known_nodes().with_tag("db").count(), 3);
+        assert_eq!(web.cluster().known_nodes().matching(&tag("db")).count(), 3);
 
         // Only a declared node is expected after its shutdown, and a lost one is never omitted.
         cluster.shutdown(&db).await.unwrap();

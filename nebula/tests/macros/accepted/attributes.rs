@@ -70,7 +70,7 @@ async fn method_removed_by_cfg_does_not_shift_the_others() {
 fn service_info_contains_the_options_of_the_attributes() {
     let info = AttributesClient::INFO;
     assert_eq!(info.service_name(), "attributes");
-    assert!(info.is_global() && !info.is_transparent());
+    assert!(info.is_global());
     assert_eq!((info.version_text(), info.selector()), (Some("1.2.0"), Some("&db !@backup")));
     assert_eq!(info.methods().len(), 2);
     assert_eq!((info.stragglers(), info.extensions()), (Some(Stragglers::Cancel), Some(1000)));

@@ -8,8 +8,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use nebula::extend::diagnostics::{Departure, IncidentKind};
 use nebula::extend::bridging::any_cluster;
+use nebula::extend::diagnostics::{Departure, IncidentKind};
 use nebula::extend::inspect::{self, ServiceRoster};
 use nebula::{Node, Selector};
 use serde_json::json;

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use nebula::Node;
-use nebula::extend::diagnostics::is_internal_service;
 use nebula::extend::NodeExt as _;
 use nebula::extend::bridging::{CLUSTERS_METADATA, IMPORTS_PREFIX, in_cluster};
+use nebula::extend::diagnostics::is_internal_service;
 use nebula::extend::directory::ServiceRecord;
 
 use crate::doctor::finding::{Finding, notice, passed};

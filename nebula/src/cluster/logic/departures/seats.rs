@@ -76,7 +76,7 @@ impl Seats {
         let previous = std::mem::take(&mut self.filled_since);
         let mut has_released = false;
         for (&service, occupants) in services {
-            let groups = Groups::new(occupants.iter().map(|it| &it.node));
+            let groups = Groups::new(occupants.iter().map(|occupant| &occupant.node));
             let mut by_group = BTreeMap::<_, Vec<_>>::new();
             for occupant in occupants {
                 by_group.entry(groups.group_of(&occupant.node)).or_default().push(occupant);
@@ -110,18 +110,24 @@ struct Group<'a> {
 impl<'a> Group<'a> {
     fn new(members: Vec<&'a Occupant>) -> Option<Self> {
         let mut responsive = members.clone();
-        responsive.retain(|it| it.presence == Presence::Responsive);
-        let count = responsive.iter().map(|it| it.node.replicas).max().filter(|it| *it > 0)?;
-        let newest = responsive.iter().max_by_key(|it| (it.known_since, &it.node.name))?;
+        responsive.retain(|occupant| occupant.presence == Presence::Responsive);
+        let count = responsive
+            .iter()
+            .map(|occupant| occupant.node.replicas)
+            .max()
+            .filter(|count| *count > 0)?;
+        let newest =
+            responsive.iter().max_by_key(|occupant| (occupant.known_since, &occupant.node.name))?;
         Some(Self { newest, count: count.into(), members, responsive })
     }
 
     /// Removes the members that no longer count, and returns their names.
     fn release(&mut self, filled_since: Option<Duration>, now: Duration) -> BTreeSet<&'a str> {
         let is_stable = |since: Duration| now.saturating_sub(since) >= STABILIZATION_TIME;
-        let lost = self.members.iter().filter_map(|it| Some((it.lost_at()?, *it)));
+        let lost =
+            self.members.iter().filter_map(|occupant| Some((occupant.lost_at()?, *occupant)));
         let mut lost = Vec::from_iter(lost);
-        lost.sort_by_key(|(at, it)| (*at, &it.node.name));
+        lost.sort_by_key(|(at, occupant)| (*at, &occupant.node.name));
 
         let mut released = BTreeSet::new();
         for (lost_at, member) in lost {
@@ -131,7 +137,7 @@ impl<'a> Group<'a> {
                 || self.has_successor(lost_at, seats)
                 || self.never_had_a_seat(member, seats)
             {
-                self.members.retain(|it| it.node.name != member.node.name);
+                self.members.retain(|other| other.node.name != member.node.name);
                 released.insert(&*member.node.name);
             }
         }
@@ -139,13 +145,14 @@ impl<'a> Group<'a> {
     }
 
     fn has_successor(&self, lost_at: Duration, seats: usize) -> bool {
-        let witnesses = self.responsive.iter().filter(|it| !it.has_joined_after(lost_at)).count();
+        let witnesses =
+            self.responsive.iter().filter(|occupant| !occupant.has_joined_after(lost_at)).count();
         self.members.len() > seats && witnesses > seats / 2 && witnesses < self.responsive.len()
     }
 
     fn never_had_a_seat(&self, member: &Occupant, seats: usize) -> bool {
         let Presence::Lost { at, uptime } = member.presence else { return false };
-        let is_older = |it: &&&Occupant| it.known_since + JOIN_MARGIN <= member.known_since;
+        let is_older = |other: &&&Occupant| other.known_since + JOIN_MARGIN <= member.known_since;
         member.is_newcomer
             && at.saturating_sub(member.known_since).max(uptime) < PROBATION_TIME
             && self.members.iter().filter(is_older).count() >= seats

@@ -42,11 +42,7 @@ pub(crate) struct Absences {
 }
 
 impl Absences {
-    pub(crate) fn new(
-        (service, method): (&str, &str),
-        roster: &Roster,
-        has_topology: bool,
-    ) -> Self {
+    pub(crate) fn new(service: &str, method: &str, roster: &Roster, has_topology: bool) -> Self {
         let counted = roster.members.iter().filter(|member| member.counts).count();
         let mut vacancies = roster.total.saturating_sub(counted);
         let mut members = Vec::new();

@@ -138,7 +138,7 @@ fn only_full_names_define_a_total() {
 fn absences_name_each_member_with_its_state_and_a_remedy() {
     let roster = roster(&members(&[Live, Withdrawn, Lost], 5), "", None);
     assert_eq!(
-        Absences::new(("Store", "put"), &roster, false).to_string(),
+        Absences::new("Store", "put", &roster, false).to_string(),
         "`Store.put` counts 5 members: b is drained, paused or not ready; c is lost; \
          2 declared replicas are not up; restart or replace lost members; \
          return withdrawn members to service, as `nebula resume` does; \

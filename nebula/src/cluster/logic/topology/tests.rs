@@ -122,7 +122,7 @@ fn topology_allows_several_nodes_with_one_short_name() {
     let two = Topology::new().node("db@h1", ["a"]).and_then(|t| t.node("db@h2", ["a"])).unwrap();
     assert_eq!(two.configured(&node("db")), ["db@h1", "db@h2"]);
     assert_eq!(two.check(&node("db")), Ok(()));
-    assert_eq!((two.len(), two.is_empty()), (2, false));
+    assert_eq!(two.names().count(), 2);
     assert!(two.contains("db@h1") && !two.contains("db"));
     assert!(two.tags_of("db@h2").unwrap().contains("a") && two.tags_of("db").is_none());
     assert_eq!(two.names().collect::<Vec<_>>(), ["db@h1", "db@h2"]);
@@ -171,12 +171,12 @@ fn invalid_topology_file_is_rejected_with_its_line() {
 #[test]
 fn topology_limits_names_and_tags() {
     let name = |bytes: usize| Topology::new().node("n".repeat(bytes), ["db"]);
-    assert_eq!(name(MAX_NODE_NAME_BYTES).unwrap().len(), 1);
+    assert_eq!(name(MAX_NODE_NAME_BYTES).unwrap().names().count(), 1);
     let error = name(MAX_NODE_NAME_BYTES + 1).unwrap_err().to_string();
     assert!(error.ends_with("`: must be at most 255 bytes long"), "{error}");
 
     let tag = |bytes: usize| Topology::new().node("db", ["é".repeat(bytes / 2)]);
-    assert_eq!(tag(MAX_TAG_BYTES).unwrap().len(), 1);
+    assert_eq!(tag(MAX_TAG_BYTES).unwrap().names().count(), 1);
     let error = tag(MAX_TAG_BYTES + 2).unwrap_err().to_string();
     assert!(error.ends_with("`: must be at most 64 bytes long"), "{error}");
     let error = parse_error(&format!("[nodes]\n\na = '{}'", "x".repeat(65)));

@@ -68,7 +68,7 @@ pub struct TraceContext {
 
 impl TraceContext {
     /// The root span of a new trace, which is sampled. `random` must return random bits.
-    pub fn root(mut random: impl FnMut() -> u64) -> Self {
+    pub(crate) fn root(mut random: impl FnMut() -> u64) -> Self {
         // An id of zero is invalid.
         let trace = (u128::from(random()) << 64 | u128::from(random())).max(1);
         let span = random().max(1);
@@ -76,7 +76,7 @@ impl TraceContext {
     }
 
     /// A child span with a new span id in the same trace, sampled if this span is.
-    pub fn child(&self, mut random: impl FnMut() -> u64) -> Self {
+    pub(crate) fn child(&self, mut random: impl FnMut() -> u64) -> Self {
         let parent = u64::from_be_bytes(self.span);
         let mut span = random();
         // Zero is invalid, and the id must differ from that of the parent.
@@ -87,7 +87,7 @@ impl TraceContext {
     }
 
     /// The span with these ids; none if one of them is all zeros.
-    pub fn from_ids(trace: [u8; 16], span: [u8; 8], sampled: bool) -> Option<Self> {
+    pub(crate) fn from_ids(trace: [u8; 16], span: [u8; 8], sampled: bool) -> Option<Self> {
         let valid = trace != [0; 16] && span != [0; 8];
         valid.then_some(Self { trace, span, flags: if sampled { SAMPLED_FLAG } else { 0 } })
     }

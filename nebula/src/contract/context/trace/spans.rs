@@ -29,7 +29,8 @@ pub(crate) fn is_background_call(service: &str, parent: Option<TraceContext>) ->
 
 /// The current span of OpenTelemetry, unless `parent` belongs to another trace.
 pub(crate) fn innermost_span(parent: Option<TraceContext>) -> Option<TraceContext> {
-    let is_below = |span: &TraceContext| parent.is_none_or(|it| it.trace_id() == span.trace_id());
+    let is_below =
+        |span: &TraceContext| parent.is_none_or(|parent| parent.trace_id() == span.trace_id());
     otel::current().filter(is_below).or(parent)
 }
 

@@ -81,7 +81,8 @@ fn in_declaration_order<'j>(
     names: &[&str],
 ) -> Result<Vec<Option<&'j RawValue>>, String> {
     let mut reader = serde_json::Deserializer::from_slice(json);
-    let given = reader.deserialize_map(NamedArgsVisitor).and_then(|it| reader.end().map(|()| it));
+    let given =
+        reader.deserialize_map(NamedArgsVisitor).and_then(|given| reader.end().map(|()| given));
     let mut given = given.map_err(|error| error.to_string())?;
     let take = |name: &&str| {
         let at = given.iter().position(|(key, _)| key == name)?;

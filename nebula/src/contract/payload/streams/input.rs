@@ -13,9 +13,10 @@ use macula::sync::Mutex;
 use nebula_codec::shape::ShapeError;
 use nebula_codec::wire::Wire;
 
-use super::incoming::{Incoming, InputProgress};
+use super::incoming::Incoming;
 use super::item::ItemDecoder;
 use super::output::EncodeItems;
+use super::progress::InputProgress;
 use crate::contract::context::Context;
 #[cfg(feature = "testing")]
 use crate::contract::payload::sampled::SampledType;

@@ -1,7 +1,7 @@
 //! Streams as the input and as the result of methods.
 //!
 //! A handler runs until its last item is sent, so plugins, limits and spans cover the whole stream.
-//! Items are encoded for a remote node (`service/stream_handler.rs`), or passed one by one to an
+//! Items are encoded for a remote node (`serve/remote/stream_handler.rs`), or passed one by one to an
 //! in-process caller.
 
 pub(crate) mod incoming;
@@ -9,6 +9,7 @@ pub(crate) mod input;
 pub(crate) mod item;
 pub(crate) mod item_errors;
 pub(crate) mod output;
+pub(crate) mod progress;
 
 use crate::contract::payload::shape::Shape;
 

@@ -33,12 +33,11 @@ fn st_01_02_builtin_statuses_have_the_specified_codes_and_messages() {
     ];
     assert_eq!(BUILTIN_STATUSES, rows);
     for (code, http, text) in rows {
-        let status = Status::builtin(code).unwrap();
+        let status = Status::new(code, http, "");
         assert_eq!((status.code(), status.http(), status.message()), (code, http, text));
         assert_eq!(status.data().len(), 0);
         assert_eq!(status.is_public(), code != "internal_error", "{code}");
     }
-    assert_eq!(Status::builtin("no_such_code"), None);
 }
 
 /// ST-1: every plain built-in status has a constructor, which uses the default message if given an
@@ -62,8 +61,8 @@ fn st_01_constructors_without_a_message_give_the_builtin_statuses() {
         Status::not_implemented(""),
         Status::service_not_available(""),
     ];
-    for (status, (code, ..)) in made.into_iter().zip(BUILTIN_STATUSES) {
-        assert_eq!(Some(status), Status::builtin(code));
+    for (status, &(code, http, text)) in made.into_iter().zip(BUILTIN_STATUSES) {
+        assert_eq!(status, Status::new(code, http, text));
     }
     assert_eq!(Status::conflict("In use").message(), "In use");
 }

@@ -78,9 +78,11 @@ fn cx() -> Context {
 async fn run_call(method: u16, args: Vec<u8>) -> Result<Vec<u8>, HandlerError> {
     let served = ServedService::new(Arc::new(Numbers));
     let answer = match start_call(
-        (served, method),
+        served,
+        method,
         cx(),
-        (CallEncoding::SameTypes, &args.into()),
+        CallEncoding::SameTypes,
+        &args.into(),
         Some(Waker::noop()),
     )? {
         Handled::Done(answer) => answer,

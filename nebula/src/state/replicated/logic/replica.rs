@@ -141,10 +141,11 @@ impl Replica {
 
     /// Removes the values of a key that other nodes wrote before `time`.
     pub(crate) fn remove_older(&mut self, location: &ValueLocation, time: u64) {
-        let is_local =
-            |it: ChangeId| it.writer == self.writer && it.number > self.last_inherited_seq;
+        let is_local = |change: ChangeId| {
+            change.writer == self.writer && change.number > self.last_inherited_seq
+        };
         let versions = self.store.objects.get(&*location.object, &location.key).iter();
-        let older = versions.filter(|it| it.time < time && !is_local(it.change));
+        let older = versions.filter(|version| version.time < time && !is_local(version.change));
         let older = Vec::from_iter(older.map(|version| version.change));
         if !older.is_empty() {
             let change = self.begin_change();
@@ -160,7 +161,8 @@ impl Replica {
         let local = self.store.written_after(self.writer, self.last_inherited_seq);
         let losers = local.flat_map(|(location, local)| {
             let versions = self.store.objects.get(&*location.object, &location.key).iter();
-            versions.filter(move |it| it.change != local.change && local.wins_over(it))
+            versions
+                .filter(move |version| version.change != local.change && local.wins_over(version))
         });
         let losers = Vec::from_iter(losers.map(|version| version.change));
         if !losers.is_empty() {

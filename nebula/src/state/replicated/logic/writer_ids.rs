@@ -85,15 +85,16 @@ impl ReplicatedState {
             self.counters.change_writer(&self.replica);
             self.peers.forget_acks();
         }
-        self.writer_ids.spare.extend(spare.map(|it| (it.writer, it.number)));
+        self.writer_ids.spare.extend(spare.map(|last| (last.writer, last.number)));
     }
 
     /// Gives up a spare id whose changes this node has all seen. The most used id comes first,
     /// because most counters already have an entry for it.
     pub(crate) fn take_spare_id(&mut self) -> Option<ChangeId> {
         let seen = self.replica.seen();
-        let usable = self.writer_ids.spare.iter().map(to_change_id).filter(|it| is_last(seen, *it));
-        let last = usable.max_by_key(|it| it.number)?;
+        let usable =
+            self.writer_ids.spare.iter().map(to_change_id).filter(|last| is_last(seen, *last));
+        let last = usable.max_by_key(|last| last.number)?;
         self.writer_ids.spare.remove(&last.writer);
         Some(last)
     }

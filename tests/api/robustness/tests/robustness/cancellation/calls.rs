@@ -241,10 +241,9 @@ pub(super) fn rows() -> Vec<Case> {
                 cut.next(async || cluster.report(db).await).await.unwrap();
             },
         ),
-        row("DiscoveryWatch::changed Events::next Events::into_stream", async |w, cut| {
+        row("DiscoveryWatch::changed Events::next", async |w, cut| {
             let mut services = w.web.cluster().watch(|cluster| cluster.services());
             let mut events = w.web.events();
-            let mut stream = Box::pin(w.web.events().into_stream());
             services.changed().await.unwrap();
             let change = async {
                 sleep(SECOND).await;
@@ -254,7 +253,6 @@ pub(super) fn rows() -> Vec<Case> {
                 change,
                 async { cut.next(async || services.changed().await).await.unwrap() },
                 async { cut.next(async || events.next().await).await.unwrap() },
-                async { cut.next(async || stream.next().await).await.unwrap() },
             );
         }),
     ]

@@ -144,12 +144,12 @@ pub(super) fn rows() -> Vec<Case> {
             let share = Share::new(node("db"), x.f64())?;
             Ok(w.shop.with(|options| options.share(share)).work(1).await.map(drop)?)
         }),
-        row("Gauge::set Gauge::try_set Gauge::add", [WORKS; 2], async |w, x| {
+        row("Gauge::set Gauge::add", [WORKS; 2], async |w, x| {
             let gauge = w.db.gauge("free")?;
             gauge.set(x.f64());
             gauge.add(x.f64());
             sleep(2 * SECOND).await;
-            Ok(gauge.try_set(x.f64())?)
+            Ok(())
         }),
         row("file_from", [WORKS; 2], async |_, x| {
             let file = tempfile::NamedTempFile::new()?;
