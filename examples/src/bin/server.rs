@@ -87,12 +87,14 @@ async fn notify_systemd(node: &Node, socket: &str) -> std::io::Result<()> {
     use std::os::linux::net::SocketAddrExt as _;
     use std::os::unix::net::{SocketAddr, UnixDatagram};
 
+    use nebula::extend::NodeExt as _;
+
     let addr = match socket.strip_prefix('@') {
         Some(name) => SocketAddr::from_abstract_name(name)?,
         None => SocketAddr::from_pathname(socket)?,
     };
     let is_ready = |service: &nebula::ServiceHandle| service.accepts_calls() || service.stands_by();
-    while !(node.mesh().has_joined() && node.local_services().iter().all(is_ready)) {
+    while !(node.membership().has_joined() && node.local_services().iter().all(is_ready)) {
         tokio::time::sleep(Duration::from_millis(500)).await;
     }
     UnixDatagram::unbound()?.send_to_addr(b"READY=1", &addr).map(drop)
