@@ -150,7 +150,7 @@ impl Dht {
     /// Returns whether `owner` connects promptly, and before the next owner answers. Without a
     /// connection, no ping shows that it has crashed. A slow dial continues in the background.
     async fn race_dial(&self, owner: NodeId, key: &str, placement: &Placement) -> bool {
-        let rivals = Vec::from_iter(placement.owners(key).skip_while(|it| *it != owner));
+        let rivals = Vec::from_iter(placement.owners(key).skip_while(|other| *other != owner));
         let max_wait = (2 * self.mesh.dial_head_start()).min(ROUND_TIMEOUT);
         let race = self.mesh.first_to_answer(&rivals, max_wait);
         timeout(max_wait, race).await == Ok(Some(owner))

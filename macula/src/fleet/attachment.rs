@@ -57,7 +57,7 @@ impl Mesh {
         };
         (channel.link.peer.id, async move {
             states
-                .wait_for(|it| it.channel.as_ref().is_none_or(|it| !Arc::ptr_eq(it, &channel)))
+                .wait_for(|state| state.channel.as_ref().is_none_or(|current| !Arc::ptr_eq(current, &channel)))
                 .await
                 .discard("the sender outlives this wait");
         })
@@ -237,12 +237,12 @@ impl Attachment {
         change: impl FnOnce(&mut AttachmentState) -> bool,
     ) {
         self.state.send_if_modified(|state| {
-            state.channel.as_ref().is_some_and(|it| Arc::ptr_eq(it, channel)) && change(state)
+            state.channel.as_ref().is_some_and(|current| Arc::ptr_eq(current, channel)) && change(state)
         });
     }
 
     fn on_fleet_message(&self, channel: &Arc<Channel>, message: FleetMessage) {
-        let pending = || Some(self.pending.lock().take_if(|it| Arc::ptr_eq(&it.0, channel))?.1);
+        let pending = || Some(self.pending.lock().take_if(|request| Arc::ptr_eq(&request.0, channel))?.1);
         match message {
             FleetMessage::Attached { leaves, idle_timeout, hubs } => {
                 self.learn(hubs);
@@ -294,7 +294,7 @@ impl Attachment {
             .proofs
             .certificate
             .as_ref()
-            .is_some_and(|it| !it.id.tags.contains(HUB))
+            .is_some_and(|certificate| !certificate.id.tags.contains(HUB))
         {
             return Err(Rejection::NotHub);
         }

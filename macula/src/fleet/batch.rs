@@ -101,15 +101,15 @@ impl Batches {
             });
             response
                 .await
-                .map_or_else(|_| error_response(RpcError::Disconnected, budget), |it| it.0)
+                .map_or_else(|_| error_response(RpcError::Disconnected, budget), |reply| reply.0)
         }))
     }
 
     fn join(&self, entry: Entry, request: Request, tail: Vec<Bytes>) -> Arc<Batch> {
         let mut open = self.open.lock();
-        for batch in open.iter().filter_map(Weak::upgrade).filter(|it| it.hub == entry.to.hub) {
+        for batch in open.iter().filter_map(Weak::upgrade).filter(|other| other.hub == entry.to.hub) {
             let mut entries = batch.entries.lock();
-            if let Some(open) = entries.as_mut().filter(|it| it.len() < MAX_SEALS * MAX_TICKETS)
+            if let Some(open) = entries.as_mut().filter(|entries| entries.len() < MAX_SEALS * MAX_TICKETS)
                 && batch.has_content(&request, &tail)
             {
                 open.push(entry);
@@ -132,16 +132,16 @@ impl Batches {
         if is_resend {
             sleep(RESEND_DELAY).await;
         }
-        self.open.lock().retain(|it| !it.ptr_eq(&batch));
-        let take = |it: Arc<Batch>| {
-            Some((it.hub, it.request.clone(), it.tail.clone(), it.entries.lock().take()?))
+        self.open.lock().retain(|other| !other.ptr_eq(&batch));
+        let take = |batch: Arc<Batch>| {
+            Some((batch.hub, batch.request.clone(), batch.tail.clone(), batch.entries.lock().take()?))
         };
         let Some((hub, request, tail, mut entries)) = batch.upgrade().and_then(take) else {
             return;
         };
         // In this order, a request whose caller has seen it unsent is left out.
         entries.iter().flat_map(|entry| &entry.sent).for_each(SentFlag::set);
-        entries.retain(|entry| entry.respond.as_ref().is_some_and(|it| !it.is_closed()));
+        entries.retain(|entry| entry.respond.as_ref().is_some_and(|sender| !sender.is_closed()));
         let deadline = request.term.deadline();
         let error = match self.send(hub, request, tail, &entries).await {
             Err(error) if error.executed() == Executed::No => error,
@@ -164,16 +164,16 @@ impl Batches {
         let hash = mesh.wrap(&self.address, &mut request, &mut payload);
         let mut manifest = Manifest(Vec::new());
         for entries in entries.chunks(MAX_TICKETS) {
-            let seal = mesh.seal(&hash, entries.iter().map(|it| &it.to), request.term.deadline());
+            let seal = mesh.seal(&hash, entries.iter().map(|entry| &entry.to), request.term.deadline());
             manifest
                 .0
-                .push(SealedTargets { nodes: entries.iter().map(|it| it.to.node).collect(), seal });
+                .push(SealedTargets { nodes: entries.iter().map(|entry| entry.to.node).collect(), seal });
             consume_budget().await;
         }
         if hub == mesh.id() {
             let local =
                 Deliveries::new(mesh.clone(), hub, manifest, payload.concat().into(), request.term);
-            return local.map(|it| Replies::Local(Box::new(it))).map_err(|error| {
+            return local.map(|replies| Replies::Local(Box::new(replies))).map_err(|error| {
                 let (status, reason) = handler_error_reply(error);
                 reply_to_result(status, reason).err().unwrap_or(RpcError::Draining)
             });
@@ -213,7 +213,7 @@ impl Replies {
         let message = match self {
             Self::Local(deliveries) => deliveries.next().await,
             Self::Remote(items) => {
-                poll_fn(|cx| items.poll_next(cx)).await?.and_then(|it| Message::decode(it).ok())
+                poll_fn(|cx| items.poll_next(cx)).await?.and_then(|item| Message::decode(item).ok())
             }
         };
         message.ok_or(RpcError::Aborted)

@@ -64,7 +64,7 @@ impl Mesh {
             self.require_record(&sender)?;
             // That hub has checked its leaf.
             let is_from_hub =
-                self.0.core.cluster.record(&sender).is_some_and(|it| it.tags.contains(HUB));
+                self.0.core.cluster.record(&sender).is_some_and(|record| record.tags.contains(HUB));
             let is_permitted = is_from_hub && claims.is_leaf;
             return is_permitted
                 .then_some(())
@@ -91,9 +91,9 @@ impl Mesh {
 
     /// Also checks that the names by which the call was authorized belong to its wire id.
     fn check_provider(&self, record: &NodeRecord, claims: &Claims<'_>) -> Result<(), HandlerError> {
-        let services = record.services.iter().filter(|it| it.name == claims.service);
+        let services = record.services.iter().filter(|service| service.name == claims.service);
         let mut methods = services.flat_map(|service| &service.methods);
-        if !methods.any(|it| it.id == claims.method_id && it.name == claims.method) {
+        if !methods.any(|method| method.id == claims.method_id && method.name == claims.method) {
             return Err(HandlerError::Draining);
         }
         self.require(record.node, Permission::to_serve(claims.service, |_| None))

@@ -28,7 +28,7 @@ impl Arrivals {
     /// The time of the heartbeat after the one at `sent_at`, which is at most `interval` later.
     pub(super) fn next_heartbeat(&self, sent_at: Instant, interval: Duration) -> Instant {
         let regular = sent_at + interval;
-        let Some((last, gap)) = self.last.zip(self.gap.filter(|it| *it < interval)) else {
+        let Some((last, gap)) = self.last.zip(self.gap.filter(|gap| *gap < interval)) else {
             return regular;
         };
         let backoff = 2 * sent_at.saturating_duration_since(last);

@@ -64,7 +64,7 @@ impl Mesh {
     /// attached leaves search again.
     pub fn shed_leaves(&self, on: bool) {
         let table = self.fleet().hub.table.lock();
-        let attached = || table.all().into_iter().map(|it| it.record().node);
+        let attached = || table.all().into_iter().map(|leaf| leaf.record().node);
         *self.fleet().hub.shedding.lock() = on.then(|| Shedding::new(attached(), Instant::now()));
         drop(table);
         if on {
@@ -103,7 +103,7 @@ impl Mesh {
     /// unless that is too old or from another run.
     pub fn leaf_changes(&self, since: Option<u64>) -> (u64, Option<BTreeSet<NodeId>>) {
         let table = self.fleet().hub.table.lock();
-        (table.version(), since.and_then(|it| table.changed_since(it)))
+        (table.version(), since.and_then(|version| table.changed_since(version)))
     }
 
     /// The first lost hub that this node has heard of only from its leaves. That may be this node
@@ -171,7 +171,7 @@ impl Hub {
         let name = offer.name();
         let known_hubs = self.referrer.other_hubs();
         let hubs = sample(&known_hubs);
-        if let Some(former) = current.as_ref().filter(|it| it.leaves == MUST_MOVE) {
+        if let Some(former) = current.as_ref().filter(|hub| hub.leaves == MUST_MOVE) {
             self.note_former_hub(&channel.link.peer.id, former.id);
         }
 
@@ -220,15 +220,15 @@ impl Hub {
         if !self.is_accepting.load(SeqCst) || !is_usable || leaf.channel.link.is_closed() {
             return Err(Rejection::NotAccepting);
         }
-        let verdict = self.shedding.lock().as_mut().map(|it| it.on_request(*node, Instant::now()));
+        let verdict = self.shedding.lock().as_mut().map(|shedding| shedding.on_request(*node, Instant::now()));
         if verdict == Some(Verdict::Reject) {
             return Err(Rejection::NotAccepting);
         }
-        let is_namesake = |it: &&Leaf| it.record().name == *name && it.record().node != *node;
+        let is_namesake = |other: &&Leaf| other.record().name == *name && other.record().node != *node;
         let namesakes = Vec::from_iter(table.with_short_name(name).filter(is_namesake).cloned());
         let is_crowded = namesakes.len() >= MAX_LEAVES_PER_NAME;
         if let Some(evicted) =
-            namesakes.iter().max_by_key(|it| it.idle_time()).filter(|_| is_crowded)
+            namesakes.iter().max_by_key(|namesake| namesake.idle_time()).filter(|_| is_crowded)
         {
             table.remove(&evicted.record().node);
             evicted.channel.link.close();
@@ -237,7 +237,7 @@ impl Hub {
             return Err(Rejection::Full(count(&table)));
         }
         // An answer shows that a namesake is a second device, and not this one before its reboot.
-        namesakes.iter().for_each(|it| it.channel.check_peer());
+        namesakes.iter().for_each(|namesake| namesake.channel.check_peer());
         table.get(node).inspect(|replaced| self.count_replaced(&replaced.channel));
         leaf.channel.mark_attached();
         self.connections.attach(&leaf.channel);
@@ -321,7 +321,7 @@ impl Hub {
                 let table = self.table.lock();
                 let pool = self.connections.pool();
                 pool.attached_shard(round)
-                    .filter_map(|it| table.get(&it.link.peer.id))
+                    .filter_map(|channel| table.get(&channel.link.peer.id))
                     .cloned()
                     .collect()
             };
@@ -331,7 +331,7 @@ impl Hub {
                 if is_excluded {
                     self.referrer.send_revocation(&channel, &certs.certificate);
                     self.reject(&channel, name, Rejection::NotAccepting);
-                } else if certificate.is_some_and(|it| !it.id.covers(name) || it.id.tags != *tags) {
+                } else if certificate.is_some_and(|proved| !proved.id.covers(name) || proved.id.tags != *tags) {
                     self.update(&channel, &offer.encode());
                 }
                 consume_budget().await;

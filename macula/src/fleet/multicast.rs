@@ -131,7 +131,7 @@ impl Deliveries {
     pub(super) async fn next(&mut self) -> Option<Message> {
         loop {
             let now = Instant::now();
-            while let Some(slot) = self.slots.first_entry().filter(|it| *it.get() <= now) {
+            while let Some(slot) = self.slots.first_entry().filter(|slot| *slot.get() <= now) {
                 slot.remove();
             }
             while self.slots.len() < self.window()
@@ -147,7 +147,7 @@ impl Deliveries {
             tokio::select! {
                 biased;
                 Some((id, by)) = self.extensions.recv() => return Some(Message::Extend { id, by }),
-                reply = self.in_flight.next() => return reply.map(|(id, it)| self.on_response(id, it)),
+                reply = self.in_flight.next() => return reply.map(|(id, response)| self.on_response(id, response)),
                 () = sleep_until(next_slot.unwrap_or(now)), if next_slot.is_some() => {}
             }
         }
@@ -179,7 +179,7 @@ impl Deliveries {
             self.replies = (self.replies.0 + 1, self.replies.1.saturating_add(body.len()));
         }
         let (status, body) =
-            result.map_or_else(forwarded_error_reply, |it| (ReplyStatus::Done, it));
+            result.map_or_else(forwarded_error_reply, |body| (ReplyStatus::Done, body));
         Answer { body, headers }.reply(id, 0, status)
     }
 }

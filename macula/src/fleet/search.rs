@@ -192,21 +192,21 @@ impl HubSearch {
             if is_any_busy && self.is_redirected() {
                 // Other nodes would take a whole handshake only to name the same hubs again.
                 let hubs = self.known_hubs();
-                self.untried.retain(|it| hubs.iter().any(|hub| hub.addr == it.addr));
+                self.untried.retain(|untried| hubs.iter().any(|hub| hub.addr == untried.addr));
             }
             if let AttachError::Rejected(reason) = &error {
                 is_any_full |= matches!(reason, Rejection::Full(_));
                 // The rejection has named other hubs.
                 let is_new =
-                    |it: &Candidate| it.addr.as_ref().is_ok_and(|it| !dialled.contains(it));
+                    |candidate: &Candidate| candidate.addr.as_ref().is_ok_and(|addr| !dialled.contains(addr));
                 let suggested = self.known_hubs().into_iter().find(is_new);
                 if let Some(hub) = suggested.filter(|_| tried.len() + 1 < DIALS_PER_ROUND) {
-                    self.untried.retain(|it| it.addr != hub.addr);
+                    self.untried.retain(|untried| untried.addr != hub.addr);
                     self.untried.push_front(hub);
                 }
             }
             let target =
-                candidate.addr.map_or(candidate.host.unwrap_or_default(), |it| it.to_string());
+                candidate.addr.map_or(candidate.host.unwrap_or_default(), |addr| addr.to_string());
             tried.push(Tried { target, outcome: Safe(&error.to_string()).to_string() });
             self.join_status.update_progress(JoinStage::Searching, false, tried.clone());
         }
@@ -232,7 +232,7 @@ impl HubSearch {
         } else {
             return;
         };
-        self.untried.retain(|it| it.addr != last_hub.addr);
+        self.untried.retain(|untried| untried.addr != last_hub.addr);
         self.untried.insert(position.min(self.untried.len()), last_hub);
     }
 
@@ -252,7 +252,7 @@ impl HubSearch {
         }
         if let Some(left_out) = self.reporter.may_log(LogTopic::Refused, LogSubject::ThisNode) {
             let reasons =
-                Vec::from_iter(tried.iter().map(|it| format!("{}: {}", it.target, it.outcome)));
+                Vec::from_iter(tried.iter().map(|attempt| format!("{}: {}", attempt.target, attempt.outcome)));
             tracing::warn!(target: "macula::fleet", reason = reasons.join("; "), left_out, "cannot attach to a hub; retrying");
         }
         self.join_status.update_progress(JoinStage::Searching, false, tried);
@@ -265,15 +265,15 @@ impl HubSearch {
         };
         let Some(current) = self.attachment.state.borrow().channel.clone() else { return };
         let last_addr = self.last_addr().filter(|_| !current.link.is_tunnelled);
-        let is_other = |it: &Candidate| last_addr.is_none_or(|last| it.addr != Ok(last));
-        let hub = self.known_hubs().into_iter().find(is_other).map(|it| (it, false));
-        let seeds = self.seeds().await.into_iter().filter(is_other).map(|it| (it, true));
+        let is_other = |candidate: &Candidate| last_addr.is_none_or(|last| candidate.addr != Ok(last));
+        let hub = self.known_hubs().into_iter().find(is_other).map(|hub| (hub, false));
+        let seeds = self.seeds().await.into_iter().filter(is_other).map(|seed| (seed, true));
         for (candidate, is_seed) in
             Vec::from_iter(hub.into_iter().chain(seeds).take(DIALS_PER_ROUND))
         {
             match self.try_attach(&candidate, self.link_factor).await {
                 (Some(peer), Ok(()) | Err(AttachError::Rejected(_))) => {
-                    if is_seed || holder(&peer).is_none_or(|it| Some(it) != holder(&current)) {
+                    if is_seed || holder(&peer).is_none_or(|found| Some(found) != holder(&current)) {
                         return;
                     }
                 }
@@ -319,7 +319,7 @@ impl HubSearch {
         // A seed has the host name that a proxy or an ingress may need.
         hubs.retain(|hub| seeds.iter().all(|seed| seed.addr != hub.addr));
         let mut all =
-            Vec::from_iter([hubs, seeds].into_iter().flat_map(|it| it.into_iter().enumerate()));
+            Vec::from_iter([hubs, seeds].into_iter().flat_map(|candidates| candidates.into_iter().enumerate()));
         all.shuffle(&mut rand::rng());
         all.sort_by_key(|(position, _)| *position);
         // A hub that sends this leaf away may be partitioned, and name only the hubs on its side.
@@ -350,8 +350,8 @@ impl HubSearch {
         let resolve = async |seed: Seed| {
             let found = look_up(&seed, &*resolver, StdRng::seed_from_u64(rand::random())).await;
             let addrs = found.map_or_else(
-                |it| vec![Err(it.to_string())],
-                |it| it.addrs.into_iter().map(Ok).collect(),
+                |error| vec![Err(error.to_string())],
+                |found| found.addrs.into_iter().map(Ok).collect(),
             );
             Vec::from_iter(addrs.into_iter().map(|addr| Candidate {
                 host: seed.name().map(str::to_owned),
@@ -361,7 +361,7 @@ impl HubSearch {
         };
         let mut all =
             Vec::from_iter(join_all(seeds.into_iter().map(resolve)).await.into_iter().flatten());
-        let local = self.sources.local_peers.iter_mut().flat_map(|it| it.live_peers(|_, _| false));
+        let local = self.sources.local_peers.iter_mut().flat_map(|peers| peers.live_peers(|_, _| false));
         all.extend(local.map(|(_, addr)| Candidate {
             host: None,
             addr: Ok(addr),

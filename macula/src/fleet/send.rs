@@ -111,7 +111,7 @@ impl Mesh {
                 local.server.verifier.tags(&local.trust)
             },
             is_leaf: local.is_via_hub()
-                || policy.certs.as_ref().is_some_and(|it| it.certificate.is_leaf()),
+                || policy.certs.as_ref().is_some_and(|certs| certs.certificate.is_leaf()),
             credential: &policy.credential,
             service: &address.service,
             method: &address.method,

@@ -184,7 +184,7 @@ impl LeafTable {
     /// The leaf that is attached by this channel. The caller must not change its name, which is a
     /// key in `by_short_name`.
     pub(super) fn on_channel(&mut self, channel: &Arc<Channel>) -> Option<&mut Leaf> {
-        self.by_id.get_mut(&channel.link.peer.id).filter(|it| Arc::ptr_eq(&it.channel, channel))
+        self.by_id.get_mut(&channel.link.peer.id).filter(|leaf| Arc::ptr_eq(&leaf.channel, channel))
     }
 
     /// The leaves whose names equal this one up to the `@`.
@@ -200,7 +200,7 @@ impl LeafTable {
     pub(super) fn insert(&mut self, mut leaf: Leaf) {
         let id = leaf.record().node;
         leaf.serial = self.version;
-        leaf.clone_seen_at = self.get(&id).and_then(|it| it.clone_seen_at);
+        leaf.clone_seen_at = self.get(&id).and_then(|previous| previous.clone_seen_at);
         self.remove(&id);
         self.record_change(id);
         if let Some(publish) = &self.publish {
@@ -231,12 +231,12 @@ mod tests {
 
     #[test]
     fn changes_are_listed_only_since_a_version_that_the_log_covers() {
-        let [a, b] = [1, 2].map(|it| NodeId::from_bytes([it; 32]));
+        let [a, b] = [1, 2].map(|byte| NodeId::from_bytes([byte; 32]));
         let mut table = LeafTable::new(10);
         table.record_change(a);
-        let since = [9, 10, 11, 12].map(|it| table.changed_since(it));
+        let since = [9, 10, 11, 12].map(|version| table.changed_since(version));
         assert_eq!(since, [None, Some([a].into()), Some([].into()), None]);
         (0..MAX_CHANGES).for_each(|_| table.record_change(b));
-        assert_eq!([10, 11].map(|it| table.changed_since(it)), [None, Some([b].into())]);
+        assert_eq!([10, 11].map(|version| table.changed_since(version)), [None, Some([b].into())]);
     }
 }

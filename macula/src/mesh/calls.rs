@@ -170,7 +170,7 @@ impl Mesh {
     #[doc(hidden)]
     pub async fn flush(&self, node: NodeId) {
         if let Some(channel) =
-            self.0.core.connections.channel(&node).filter(|it| it.calls().len() > 0)
+            self.0.core.connections.channel(&node).filter(|channel| channel.calls().len() > 0)
         {
             super::gossip::refresh::answers_ping(&channel).await;
         }

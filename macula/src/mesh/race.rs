@@ -29,7 +29,7 @@ impl Mesh {
         while !rest.is_empty() || !pings.is_empty() {
             let head_start = rest.first().map_or(timeout, |first| {
                 let round_trip = self.peer(first).round_trip;
-                round_trip.map_or_else(|| self.dial_head_start(), |it| it + PING_HEAD_START)
+                round_trip.map_or_else(|| self.dial_head_start(), |latency| latency + PING_HEAD_START)
             });
             for node in rest.split_off(..batch.min(rest.len()))? {
                 pings.push(ping(*node));

@@ -119,7 +119,7 @@ impl CallVerifier {
     /// The tags of this node. A leaf has those of its current certificate.
     pub(crate) fn tags(&self, trust: &TrustStore) -> BTreeSet<String> {
         let policy = trust.policy.load();
-        policy.certs.as_ref().map_or(&self.tags, |it| &it.certificate.id.tags).clone()
+        policy.certs.as_ref().map_or(&self.tags, |certs| &certs.certificate.id.tags).clone()
     }
 
     /// Fails with `Draining` if the caller must look this node up again.
@@ -139,7 +139,7 @@ impl CallVerifier {
         if is_invalid(claims.name) || claims.tags.iter().any(|tag| is_invalid(tag)) {
             return Err(malformed(WireError::BadField));
         }
-        let ticket = seal.tickets.iter().find(|it| it.recipient == self.recipient);
+        let ticket = seal.tickets.iter().find(|ticket| ticket.recipient == self.recipient);
         let ticket = ticket.ok_or(HandlerError::Draining)?;
         let hash = blake3::hash(&payload);
         if !seal.is_signed_by(&claims.caller, trust.policy.load().tag, &hash) {
@@ -152,14 +152,14 @@ impl CallVerifier {
         };
         self.replays.lock().admit(&claims.caller, &hash, ticket.expires, self.clock.at(now))?;
 
-        let certified = certificate.as_ref().map(|it| &it.id);
+        let certified = certificate.as_ref().map(|certificate| &certificate.id);
         let origin = Origin {
-            is_leaf: claims.is_leaf || certificate.as_ref().is_some_and(|it| it.is_leaf()),
+            is_leaf: claims.is_leaf || certificate.as_ref().is_some_and(|certificate| certificate.is_leaf()),
             name: certified
-                .filter(|it| !it.covers(claims.name))
-                .map_or(claims.name, |it| &it.name)
+                .filter(|id| !id.covers(claims.name))
+                .map_or(claims.name, |id| &id.name)
                 .to_owned(),
-            tags: certified.map_or(claims.tags, |it| it.tags.clone()),
+            tags: certified.map_or(claims.tags, |id| id.tags.clone()),
             selector: claims.selector.to_owned(),
             recipient: (Arc::clone(&self.name), self.tags(trust)),
             principal: Principal { node: claims.caller, certificate },
@@ -175,7 +175,7 @@ impl CallVerifier {
         let policy = trust.policy.load();
         let source = (blake3::hash(claims.credential), policy.version);
         let current =
-            |it: &CachedCertificate| (it.source == source).then(|| it.certificate.clone());
+            |cached: &CachedCertificate| (cached.source == source).then(|| cached.certificate.clone());
         let cached = self.certificates.lock().get(&claims.caller).and_then(current);
         let certificate = match cached {
             Some(certificate) => certificate,

@@ -96,7 +96,7 @@ impl Seal {
         payload: &blake3::Hash,
     ) -> bool {
         let signature = self.signature.as_flattened().first_chunk();
-        signature.is_some_and(|it| caller.verify(&self.signed_message(realm, payload), it))
+        signature.is_some_and(|bytes| caller.verify(&self.signed_message(realm, payload), bytes))
     }
 
     fn signed_message(&self, realm: [u8; 8], payload: &blake3::Hash) -> Vec<u8> {

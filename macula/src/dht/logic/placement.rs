@@ -59,7 +59,7 @@ impl Placement {
                 first = score.max(first);
             }
         }
-        [first, second].map(|it| Some(self.participants.get(it?.1)?.0)).into_iter().flatten()
+        [first, second].map(|owner| Some(self.participants.get(owner?.1)?.0)).into_iter().flatten()
     }
 }
 

@@ -110,7 +110,7 @@ impl Publisher {
             let old = earlier.owners(key).filter(|node| placement.retains(&earlier, node));
             let old = Vec::from_iter(old);
             let new = Vec::from_iter(placement.owners(key));
-            for node in old.iter().chain(&new).filter(|it| old.contains(it) != new.contains(it)) {
+            for node in old.iter().chain(&new).filter(|owner| old.contains(owner) != new.contains(owner)) {
                 if let Some(peer) = self.peers.get_mut(node) {
                     peer.dirty.insert(key.clone());
                 }
@@ -137,7 +137,7 @@ impl Publisher {
         now: Instant,
     ) {
         let Some(peer) = self.peers.get_mut(&node) else { return };
-        let Some(sent) = peer.in_flight.take_if(|it| it.sequence == sequence) else { return };
+        let Some(sent) = peer.in_flight.take_if(|batch| batch.sequence == sequence) else { return };
         let is_out_of_sync = reply == Ok(Reply::OutOfSync);
         let reason = match reply {
             Ok(Reply::Applied) => return peer.acknowledge(&sent),
@@ -153,7 +153,7 @@ impl Publisher {
         peer.dirty.extend(sent.keys);
         // Removed keys would otherwise accumulate for as long as the peer fails.
         if is_out_of_sync || peer.dirty.len() > 2 * MAX_RECORDS {
-            let is_owned = |key: &&Arc<str>| self.placement.owners(key).any(|it| it == node);
+            let is_owned = |key: &&Arc<str>| self.placement.owners(key).any(|owner| owner == node);
             peer.dirty =
                 self.records.keys().map(|(key, _)| key).filter(is_owned).cloned().collect();
             peer.acknowledged = None;

@@ -65,7 +65,7 @@ impl Attachment {
             let max_wait = HEARTBEAT_TIMEOUT + 4 * (channel.link.last_round_trip() + lag);
             let is_pending = confirmed_at < sent_at;
             due = Some(if is_pending { sent_at + max_wait } else { next_heartbeat })
-                .filter(|it| *it > now);
+                .filter(|due| *due > now);
             is_idle = !is_pending && !channel.needs_ticks();
 
             let is_overdue =
@@ -74,7 +74,7 @@ impl Attachment {
             unresponsive_since =
                 channel.is_unresponsive().then(|| unresponsive_since.unwrap_or(now));
             let is_unresponsive =
-                is_overdue || unresponsive_since.is_some_and(|it| now - it > CHECK_INTERVAL / 2);
+                is_overdue || unresponsive_since.is_some_and(|since| now - since > CHECK_INTERVAL / 2);
             self.change_if_current(&channel, |state| {
                 std::mem::replace(&mut state.is_unresponsive, is_unresponsive) != is_unresponsive
             });

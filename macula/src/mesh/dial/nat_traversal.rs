@@ -121,7 +121,7 @@ impl Dialler {
     /// be what lost it.
     fn may_use_relays(&self, node: &NodeId) -> bool {
         self.cluster.view().node(node).is_none_or(|node| {
-            node.record.as_ref().is_some_and(|it| !it.is_relay() || self.reach.uses_tcp())
+            node.record.as_ref().is_some_and(|record| !record.is_relay() || self.reach.uses_tcp())
         })
     }
 

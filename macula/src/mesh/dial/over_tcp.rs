@@ -326,7 +326,7 @@ impl Dialler {
         }
         // Hold the pool lock, so that a stale result cannot overwrite a newer one.
         let pool = self.connections.pool();
-        let uses_tcp = pool.channels().any(|it| it.link.is_tunnelled && it.link.dialled);
+        let uses_tcp = pool.channels().any(|other| other.link.is_tunnelled && other.link.dialled);
         if !self.reach.set_uses_tcp(uses_tcp) {
             return;
         }
@@ -385,10 +385,10 @@ impl Dialler {
                     .known_relays()
                     .into_keys()
                     .chain([link.peer.id])
-                    .filter(|it| this.may_tunnel_to(it));
+                    .filter(|peer| this.may_tunnel_to(peer));
                 let relays = relays.chain(this.reach.relays().into_keys());
                 relays
-                    .filter_map(|it| this.connections.channel(&it))
+                    .filter_map(|peer| this.connections.channel(&peer))
                     .for_each(|relay| relay.check_peer());
             }
             this.expects_acknowledgement.store(false, Relaxed);

@@ -103,7 +103,7 @@ impl MemberTracker {
                     return;
                 }
                 // A node that hears from no peer may itself be at fault.
-                let is_alone = self.connections.channels().iter().all(|it| it.is_unresponsive());
+                let is_alone = self.connections.channels().iter().all(|channel| channel.is_unresponsive());
                 let channels = self.connections.pool().forget(&member);
                 channels.iter().filter(|_| is_alone).for_each(|channel| channel.rule_out_crash());
                 channels

@@ -55,7 +55,7 @@ impl IncidentMonitor {
     /// Records ongoing conditions for as long as the node runs.
     pub(crate) async fn record_ongoing_incidents(self: Arc<Self>) {
         let listens_on_all =
-            self.local.endpoint.local_addr().is_ok_and(|it| it.ip().is_unspecified());
+            self.local.endpoint.local_addr().is_ok_and(|bound| bound.ip().is_unspecified());
         let mut is_loopback_logged = false;
         let mut stalls = StallTracker::default();
         for period in 0..u64::MAX {

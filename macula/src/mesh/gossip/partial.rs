@@ -108,13 +108,13 @@ impl PartialMesh {
             }
             let members = Vec::from_iter(self.cluster.state().members().values().copied());
             let members =
-                Vec::from_iter(members.into_iter().map(|it| (it, self.connection_state(&it))));
+                Vec::from_iter(members.into_iter().map(|member| (member, self.connection_state(&member))));
             let has_left = |node: &NodeId| {
                 let state = self.cluster.state();
                 state
                     .replica()
                     .get(node)
-                    .is_some_and(|it| it.record().status != NodeStatus::Serving)
+                    .is_some_and(|signed| signed.record().status != NodeStatus::Serving)
             };
             let actions = neighbours.lock().round(&members, has_left, Instant::now());
             for action in actions {

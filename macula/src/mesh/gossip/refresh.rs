@@ -157,9 +157,9 @@ impl Refresher {
         let without_record =
             state.members().iter().filter(|(id, _)| state.replica().get(id).is_none());
         let unconfirmed = (state.replica().unconfirmed())
-            .filter(|it| it.node != me && !state.members().contains_key(&it.node))
-            .filter(|it| it.services.iter().any(|service| is_wanted(&service.name)))
-            .filter_map(|it| Some((it.node, *it.addrs.first()?)));
+            .filter(|record| record.node != me && !state.members().contains_key(&record.node))
+            .filter(|record| record.services.iter().any(|service| is_wanted(&service.name)))
+            .filter_map(|record| Some((record.node, *record.addrs.first()?)));
         without_record.map(|(id, member)| (*id, member.addr)).chain(unconfirmed).collect()
     }
 

@@ -293,7 +293,7 @@ impl SeedDialler {
     /// member is declared dead would stall all calls.
     fn needs_redial(&self, member: &NodeId) -> bool {
         let is_relay =
-            || self.cluster.state().replica().get(member).is_some_and(|it| it.record().is_relay());
+            || self.cluster.state().replica().get(member).is_some_and(|signed| signed.record().is_relay());
         if self.local.is_partial {
             self.connections.channel(member).is_none_or(|channel| channel.is_unresponsive())
         } else {
@@ -315,7 +315,7 @@ impl SeedDialler {
 
     /// Removes the unresponsive members at the address at which `successor` has just answered.
     async fn remove_predecessors(self: &Arc<Self>, successor: Member) {
-        let is_replaced = |it: &&Member| it.addr == successor.addr && it.id != successor.id;
+        let is_replaced = |member: &&Member| member.addr == successor.addr && member.id != successor.id;
         let replaced =
             Vec::from_iter(self.cluster.state().members().values().filter(is_replaced).copied());
         // Relays behind one load balancer may advertise the same address, and both respond.

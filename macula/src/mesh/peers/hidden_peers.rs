@@ -108,7 +108,7 @@ impl HiddenPeers {
             "hidden node connected"
         );
         let is_same_peer =
-            |it: &&Arc<Channel>| it.link.has_hidden_node && it.link.peer.id == channel.link.peer.id;
+            |other: &&Arc<Channel>| other.link.has_hidden_node && other.link.peer.id == channel.link.peer.id;
         let previous = self.connections.pool().all().filter(is_same_peer).last().cloned();
         if let Some(previous) = previous {
             let successor = channel.clone();
@@ -177,13 +177,13 @@ impl HiddenPeers {
     pub(crate) fn peer_certificate(&self, node: &NodeId) -> Option<Arc<Certificate>> {
         let link = self.links.lock().get(node)?.last()?.upgrade()?;
         let (trust, proofs) = (&self.local.trust, &link.trust.lock().proofs);
-        let is_valid = |it: &Certificate| {
-            trust.policy.load().recheck(it, &trust.revocations.lock(), trust.now()).is_ok()
+        let is_valid = |certificate: &Certificate| {
+            trust.policy.load().recheck(certificate, &trust.revocations.lock(), trust.now()).is_ok()
         };
         // The secret keeps a peer connected after its certificate has expired or lost its CA. A
         // leaf's certificate also restricts it.
         let may_be_outdated = proofs.cookie_index.is_some() && !link.is_leaf;
-        proofs.certificate.clone().filter(|it| !may_be_outdated || is_valid(it))
+        proofs.certificate.clone().filter(|certificate| !may_be_outdated || is_valid(certificate))
     }
 
     /// Returns the [certificates](Self::peer_certificate) of all hidden nodes.

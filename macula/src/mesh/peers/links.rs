@@ -49,7 +49,7 @@ impl Mesh {
         };
         // Leaves get no sockets, which spares a hub from visiting them.
         let attached = if transport == Transport::Quic { attached } else { 0 };
-        attached + channels.iter().filter(|it| it.link.socket.transport() == transport).count()
+        attached + channels.iter().filter(|channel| channel.link.socket.transport() == transport).count()
     }
 }
 

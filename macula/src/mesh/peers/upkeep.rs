@@ -129,7 +129,7 @@ impl ConnectionSupervisor {
     /// Checks the connections at each tick while the node is active, and rarely while it is idle.
     pub(crate) async fn watch_health(self: Arc<Self>) {
         let LocalNode { server, tasks, .. } = &*self.local;
-        let needs_ticks = || self.ticked_channels().iter().any(|it| it.needs_ticks());
+        let needs_ticks = || self.ticked_channels().iter().any(|channel| channel.needs_ticks());
         loop {
             let mut ticks = interval_at(tasks.next_tick(TICK), TICK);
             ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -144,7 +144,7 @@ impl ConnectionSupervisor {
                 }
             }
             match timeout_at(self.local.next_idle_tick(), server.activity.wait()).await {
-                Ok(()) => self.ticked_channels().iter().for_each(|it| it.resume_ticks()),
+                Ok(()) => self.ticked_channels().iter().for_each(|channel| channel.resume_ticks()),
                 Err(_) => self.check_channels(true),
             }
         }
@@ -217,7 +217,7 @@ impl ConnectionSupervisor {
         }
         if has_recovered_peer {
             // If the fault was this node's, the others recover now instead of after QUIC's backoff.
-            channels.iter().filter(|it| it.is_unresponsive()).for_each(|channel| channel.ping());
+            channels.iter().filter(|channel| channel.is_unresponsive()).for_each(|channel| channel.ping());
         }
         if has_lost_peer {
             // Other peers may share the failure domain: a machine, a switch or a deployment.

@@ -48,15 +48,15 @@ impl Mesh {
         let subject =
             audit::subject(&Principal { node, certificate: self.certificate(&node) }, permission);
         let incidents = self.0.core.local.trust.audit.incidents.lock().read(Instant::now());
-        let mut denials = incidents.iter().filter(|it| it.kind == IncidentKind::Denied);
-        denials.any(|it| it.subject == subject && it.last <= within)
+        let mut denials = incidents.iter().filter(|incident| incident.kind == IncidentKind::Denied);
+        denials.any(|denial| denial.subject == subject && denial.last <= within)
     }
 
     /// Why this node ignores the providers of a service, if it does.
     #[doc(hidden)]
     pub fn ignored_providers(&self, service: &str) -> Vec<Denial> {
         let denied = self.0.core.cluster.denied_services();
-        let denials = denied.values().flat_map(|it| &it.denials);
+        let denials = denied.values().flat_map(|node| &node.denials);
         let denials = denials.filter(|(name, denial)| name == service && denial.is_enforced);
         denials.map(|(_, denial)| denial.clone()).collect()
     }
@@ -70,8 +70,8 @@ impl Mesh {
         }
         let claims = format!("nebula.keys.{service}");
         let view = self.view();
-        let mut offered = view.nodes().iter().flat_map(|it| &it.record).flat_map(|it| &it.services);
-        offered.any(|it| it.name == claims) || !self.ignored_providers(&claims).is_empty()
+        let mut offered = view.nodes().iter().flat_map(|node| &node.record).flat_map(|record| &record.services);
+        offered.any(|offer| offer.name == claims) || !self.ignored_providers(&claims).is_empty()
     }
 
     /// Returns what a caller of the method needs, or `None` if any member may call it.
@@ -150,7 +150,7 @@ impl TrustEnforcer {
     ) {
         if is_check_due {
             let found = self.find_policy_warnings(trust);
-            for (_, warning) in found.iter().filter(|it| !known.contains(it)) {
+            for (_, warning) in found.iter().filter(|warning| !known.contains(warning)) {
                 tracing::warn!(target: "macula::audit", %warning, "policy.toml needs attention");
             }
             *known = found;
@@ -172,7 +172,7 @@ impl TrustEnforcer {
         };
         let local = Arc::clone(self.cluster.state().local_record().record());
         let local = Vec::from_iter(&local.services);
-        let offered = records().flat_map(|it| &it.services).chain(local.iter().copied());
+        let offered = records().flat_map(|record| &record.services).chain(local.iter().copied());
         let flaws = policy.flaws(&local, &Vec::from_iter(offered));
         flaws.iter().map(|flaw| (IncidentKind::PolicyFlawed, flaw.to_string())).collect()
     }

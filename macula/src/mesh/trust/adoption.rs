@@ -56,8 +56,8 @@ impl TrustEnforcer {
     ) -> Vec<(&'static str, String)> {
         let adopt_certs = |policy: &mut TrustPolicy, certs: ReadCerts| {
             let Some(certs) = certs? else { return Ok(()) };
-            let current = policy.certs.iter().flat_map(|it| &it.verifier.authorities);
-            let is_new = |authority| current.clone().all(|it| it != authority);
+            let current = policy.certs.iter().flat_map(|certs| &certs.verifier.authorities);
+            let is_new = |authority| current.clone().all(|known| known != authority);
             if revocations.is_none() && certs.verifier.authorities.iter().any(is_new) {
                 return Err(sources.unusable_authorities(
                     "its new CA would admit revoked nodes, because the revocations cannot be \
@@ -103,11 +103,11 @@ impl TrustEnforcer {
         sources: &TrustSources,
         rules: CertificateRules,
     ) -> Result<(), TrustError> {
-        let affected = policy.certs.as_ref().filter(|it| it.verifier.rules != rules);
+        let affected = policy.certs.as_ref().filter(|certs| certs.verifier.rules != rules);
         let Some((certs, dir)) = affected.zip(sources.certs.as_ref()) else { return Ok(()) };
         let changed = certs
             .with_rules(dir, rules, self.local.trust.now())
-            .and_then(|it| self.renew(policy, it, &[]).map_err(|it| sources.certificate_error(it)))
+            .and_then(|certs| self.renew(policy, certs, &[]).map_err(|error| sources.certificate_error(error)))
             .map_err(|error| {
                 if let TrustError::Certificate { source, .. } = &error {
                     policy.rejected_by_file = Some(source.clone());
@@ -164,7 +164,7 @@ impl TrustEnforcer {
         let now = self.local.trust.now();
         let is_accepted = |record: &NodeRecord| {
             let verified = new.verify_credential(&record.optional.credential, record.node, now);
-            verified.is_ok_and(|it| it.check_member(&record.name, &record.tags).is_ok())
+            verified.is_ok_and(|certificate| certificate.check_member(&record.name, &record.tags).is_ok())
         };
         records.peek().is_some() && !records.any(is_accepted)
     }

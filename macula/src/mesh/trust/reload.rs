@@ -154,7 +154,7 @@ fn resolve_sources(settings: &mut Settings) -> Result<TrustSources, StartError> 
 }
 
 fn warn_of_suspect_cookies(cookies: &[Realm]) {
-    if let Some(short) = cookies.iter().find(|it| it.has_short_cookie()) {
+    if let Some(short) = cookies.iter().find(|realm| realm.has_short_cookie()) {
         tracing::warn!(
             target: "macula::mesh::start",
             realm = %Safe(short.name()),
@@ -163,7 +163,7 @@ fn warn_of_suspect_cookies(cookies: &[Realm]) {
         );
     }
     // Removing the mark would change the secret of an existing cluster.
-    if let Some(with_bom) = cookies.iter().find(|it| it.cookie_has_bom()) {
+    if let Some(with_bom) = cookies.iter().find(|realm| realm.cookie_has_bom()) {
         tracing::warn!(
             target: "macula::mesh::start",
             realm = %Safe(with_bom.name()),
@@ -278,7 +278,7 @@ impl TrustEnforcer {
             if old
                 .certs
                 .as_ref()
-                .is_some_and(|it| it.verifier.authorities != certs.verifier.authorities)
+                .is_some_and(|previous| previous.verifier.authorities != certs.verifier.authorities)
             {
                 for bytes in in_files.unwrap_or_default() {
                     log_ignored(self.verify_and_add(bytes, certs).err());

@@ -32,7 +32,7 @@ impl Grants {
         // A peer that has proved a cluster secret stays connected when its certificate expires.
         let certificate = link.trust.lock().proofs.certificate.clone();
         let certificate = certificate
-            .filter(|it| policy.recheck(it, &trust.revocations.lock(), trust.now()).is_ok());
+            .filter(|certificate| policy.recheck(certificate, &trust.revocations.lock(), trust.now()).is_ok());
         Self {
             principal: Principal { node: link.peer.id, certificate },
             policy: policy.access.clone(),
@@ -120,9 +120,9 @@ impl Channel {
         let trust = &self.server.trust;
         let policy = trust.policy.load();
         let needed = policy.access.as_ref().zip(self.permission(service, method));
-        let denial = needed.and_then(|(policy, it)| policy.check(&origin.principal, it).err());
+        let denial = needed.and_then(|(policy, permission)| policy.check(&origin.principal, permission).err());
         denial.iter().for_each(|denial| trust.audit.record(denial));
-        denial.filter(|it| it.is_enforced).map_or(Ok(()), |it| Err(it.to_reply()))
+        denial.filter(|denial| denial.is_enforced).map_or(Ok(()), |denial| Err(denial.to_reply()))
     }
 
     /// Logs a denial of the method with this wire id that is not due to the policy.
@@ -135,7 +135,7 @@ impl Channel {
     ) {
         if let Some((service, _, method)) = self.server.services.load().find(method) {
             let peer = || self.grants.lock().principal.clone();
-            let principal = origin.map_or_else(peer, |it| it.principal.clone());
+            let principal = origin.map_or_else(peer, |origin| origin.principal.clone());
             let call = Permission::Call(&service.name, &method.name);
             self.server.trust.audit.log_denied_call(principal, call, reason);
         }
@@ -150,7 +150,7 @@ impl Channel {
         let certificates =
             grants.principal.certificate.as_ref().zip(current.principal.certificate.as_ref());
         let has_new_identity = certificates.is_some_and(|(old, new)| old.id != new.id);
-        let policy = |it: &Grants| it.policy.as_ref().map(Arc::as_ptr);
+        let policy = |grants: &Grants| grants.policy.as_ref().map(Arc::as_ptr);
         if grants.principal != current.principal || policy(&grants) != policy(&current) {
             *grants = current;
         }
@@ -169,7 +169,7 @@ impl Channel {
                 continue;
             }
             let needed =
-                services.find(method).and_then(|(service, _, it)| self.permission(service, it));
+                services.find(method).and_then(|(service, _, found)| self.permission(service, found));
             let denial = self.grants.lock().check(needed).err();
             denial.iter().for_each(|denial| self.server.trust.audit.record(denial));
             // A plugin or the handler may have authorized the stream by the former name or tags.
@@ -180,7 +180,7 @@ impl Channel {
                     "the caller's identity has changed during its stream",
                 );
             }
-            if has_new_identity || denial.is_some_and(|it| it.is_enforced) {
+            if has_new_identity || denial.is_some_and(|denial| denial.is_enforced) {
                 control.abort();
             }
         }

@@ -153,8 +153,8 @@ impl PollTimer {
         let suspect =
             method.filter(|method| (method.spawn || blocks(method)) && is_multi_threaded());
         let should_offload =
-            suspect.is_some_and(|it| it.spawn || it.polls.is_confirmed.load(Relaxed));
-        let delay_before = suspect.filter(|it| !it.spawn).and_then(|_| run_queue_delay());
+            suspect.is_some_and(|method| method.spawn || method.polls.is_confirmed.load(Relaxed));
+        let delay_before = suspect.filter(|method| !method.spawn).and_then(|_| run_queue_delay());
         let mut times = None;
         // Exclude the time spent acquiring another thread.
         let mut timed = poll_fn(|cx| {

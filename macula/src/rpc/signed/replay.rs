@@ -45,7 +45,7 @@ impl ReplayCache {
             return Err(super::denied("the call was delivered before"));
         }
         let caller = caller.as_bytes().first_chunk().copied().unwrap_or_default();
-        let is_heavy = self.counts.get(&caller).is_some_and(|it| *it >= LIGHT_CALLER_ENTRIES);
+        let is_heavy = self.counts.get(&caller).is_some_and(|count| *count >= LIGHT_CALLER_ENTRIES);
         if self.calls.len() >= if is_heavy { CAPACITY / 2 } else { CAPACITY } {
             return Err(HandlerError::Overloaded { retry_after: Duration::from_millis(100) });
         }
@@ -56,7 +56,7 @@ impl ReplayCache {
 
     fn expire(&mut self, now: u64) {
         self.latest = self.latest.max(now);
-        while let Some(call) = self.calls.first_entry().filter(|it| it.key().0 < self.latest) {
+        while let Some(call) = self.calls.first_entry().filter(|entry| entry.key().0 < self.latest) {
             if let Entry::Occupied(mut count) = self.counts.entry(call.remove()) {
                 *count.get_mut() -= 1;
                 if *count.get() == 0 {
@@ -93,7 +93,7 @@ mod tests {
     #[test]
     fn heavy_caller_leaves_capacity_for_others() {
         let mut cache = ReplayCache::default();
-        let admitted = (0..).take_while(|it| cache.admit(&CALLER, &call(*it), 9, 0).is_ok());
+        let admitted = (0..).take_while(|number| cache.admit(&CALLER, &call(*number), 9, 0).is_ok());
         assert_eq!(admitted.count(), CAPACITY / 2);
         assert_eq!(cache.admit(&NodeId::from_bytes([2; 32]), &call(CAPACITY), 9, 0), Ok(()));
     }

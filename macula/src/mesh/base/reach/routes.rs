@@ -24,7 +24,7 @@ impl RouteTargets {
         let (local, mut seeds): (Vec<_>, Vec<_>) = seeds
             .iter()
             .filter_map(Seed::literal)
-            .partition(|it| it.ip().to_canonical().is_loopback());
+            .partition(|addr| addr.ip().to_canonical().is_loopback());
         seeds.truncate(MAX_ROUTE_LOOKUPS);
         Self {
             seeds,
@@ -60,7 +60,7 @@ impl RouteTargets {
         // The peers may lack the other IP version.
         let default_route_targets = default_route_targets
             .iter()
-            .filter(|it| current.is_loopback() || it.is_ipv4() == current.is_ipv4());
+            .filter(|addr| current.is_loopback() || addr.is_ipv4() == current.is_ipv4());
         let mut sources =
             seed_source_ips.chain(default_route_targets.chain(members).filter_map(source));
         let first = sources.next().filter(|ip| *ip != current)?;
@@ -91,7 +91,7 @@ mod tests {
             ("late network", "127.0.0.1", ["", "", "", "fd00::2"], "fd00::2"),
             ("link-local address", "127.0.0.1", ["", "", "", "fe80::2"], ""),
         ] {
-            let source = |to| sources[destinations.iter().position(|it| *it == to)?].parse().ok();
+            let source = |to| sources[destinations.iter().position(|known| *known == to)?].parse().ok();
             let replacement = targets.replacement(current.parse().unwrap(), &[member], source);
             assert_eq!(replacement, expected.parse().ok(), "{case}");
         }

@@ -33,7 +33,7 @@ impl Reporter {
             .state()
             .replica()
             .get(&node)
-            .is_some_and(|it| it.record().announces_shutdown());
+            .is_some_and(|signed| signed.record().announces_shutdown());
         let message = if has_left {
             "node down after a graceful shutdown"
         } else {

@@ -202,10 +202,10 @@ impl Detector {
     #[inline(never)]
     fn diagnose(&mut self, now: Duration, in_flight: usize) -> Option<Collapse> {
         let recent =
-            self.totals().take(self.watched_windows?).find(|it| it.count() >= RECENT_CALLS)?;
+            self.totals().take(self.watched_windows?).find(|total| total.count() >= RECENT_CALLS)?;
         let timeout = recent.effective_timeout();
         // The recent calls are too few to reveal a rare bypass.
-        let last = self.totals().take_while(|it| it.span <= timeout).last().unwrap_or_default();
+        let last = self.totals().take_while(|total| total.span <= timeout).last().unwrap_or_default();
         if recent.share(recent.fast).max(last.share(last.overtaking)) > MAX_BYPASS {
             self.cooldown_until = now + self.effective_timeout;
         }
@@ -215,7 +215,7 @@ impl Detector {
         }
         let min_latency = self.min_latency.unwrap_or_default();
         let collapse = Collapse { recent, capacity: None, min_latency };
-        if self.history.iter().take_while(|it| it.share(it.starved) > 0.5).count() >= 3 {
+        if self.history.iter().take_while(|window| window.share(window.starved) > 0.5).count() >= 3 {
             // CPU-bound handlers share the cores instead of queueing, so they all fail together.
             let guess = Capacity::new(8.0 / timeout.as_secs_f64(), 8);
             return Some(Collapse { capacity: Some(guess), ..collapse });
@@ -240,7 +240,7 @@ impl Detector {
     /// If latency has ramped up to the timeout, returns the goodput meanwhile, and the calls since.
     fn ramp(&self, recent: &CallStats) -> Option<(Capacity, CallStats)> {
         let timeout = recent.effective_timeout();
-        let ramp_top = self.totals().find(|it| it.late() >= BATCH)?;
+        let ramp_top = self.totals().find(|total| total.late() >= BATCH)?;
         let latency =
             ramp_top.latency().mul_f64(f64::from(ramp_top.completed) / f64::from(ramp_top.late()));
         // Behind a full queue, a call completes within about one service time of being given up.
@@ -250,14 +250,14 @@ impl Detector {
         if !(timeout - slack..timeout * 4 / 3).contains(&latency) || ramp_top.span > timeout * 3 {
             return None;
         }
-        let is_calm = |it: &CallStats| it.lost == 0 && it.latency() < timeout / 8;
-        let windows = || self.history.iter().take_while(|it| !is_calm(it)).copied();
+        let is_calm = |window: &CallStats| window.lost == 0 && window.latency() < timeout / 8;
+        let windows = || self.history.iter().take_while(|window| !is_calm(window)).copied();
         // Calls with a much shorter timeout are lost long before the queue is full.
-        let loss = |it: &CallStats| {
-            if it.effective_timeout() > timeout / 2 { it.share(it.lost) } else { 0.0 }
+        let loss = |window: &CallStats| {
+            if window.effective_timeout() > timeout / 2 { window.share(window.lost) } else { 0.0 }
         };
         let stage = |latencies: Range<Duration>| {
-            let is_within = |it: &CallStats| loss(it) < 0.5 && latencies.contains(&it.latency());
+            let is_within = |window: &CallStats| loss(window) < 0.5 && latencies.contains(&window.latency());
             let windows = Vec::from_iter(windows().filter(is_within));
             let total: CallStats = windows.iter().copied().sum();
             // While a queue is not full, it loses no calls and delays them all alike.
@@ -266,11 +266,11 @@ impl Detector {
         };
         let ramp = [stage(timeout / 4..timeout / 2)?, stage(timeout / 2..timeout * 7 / 8)?];
         // A full queue that has kept delivering does not suddenly stop, unless something stalls.
-        let delivering: CallStats = windows().filter(|it| loss(it) > 0.0 && it.late() > 0).sum();
+        let delivering: CallStats = windows().filter(|window| loss(window) > 0.0 && window.late() > 0).sum();
         if recent.late() == 0 && delivering.span > timeout {
             return None;
         }
-        let lossy = windows().enumerate().filter(|(_, it)| loss(it) > 0.15);
+        let lossy = windows().enumerate().filter(|(_, window)| loss(window) > 0.15);
         let plateau = windows().take(lossy.last()?.0.min(MAX_WINDOWS / 4)).sum();
         Some((Capacity::from_windows(&ramp.concat()), plateau))
     }

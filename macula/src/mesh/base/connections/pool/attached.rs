@@ -33,7 +33,7 @@ impl ConnectionPool {
     }
 
     pub(super) fn is_attached(&self, channel: &Arc<Channel>) -> bool {
-        self.attached_channel(&channel.link.peer.id).is_some_and(|it| Arc::ptr_eq(it, channel))
+        self.attached_channel(&channel.link.peer.id).is_some_and(|attached| Arc::ptr_eq(attached, channel))
     }
 
     pub(crate) fn attached(&self) -> impl ExactSizeIterator<Item = &Arc<Channel>> {
@@ -43,7 +43,7 @@ impl ConnectionPool {
     /// The attached channels whose turn it is in this round of a periodic sweep.
     pub(crate) fn attached_shard(&self, round: u8) -> impl Iterator<Item = &Arc<Channel>> {
         let count = self.attached.len();
-        self.attached.iter().filter(move |(id, _)| is_due(id, round, count)).map(|it| it.1)
+        self.attached.iter().filter(move |(id, _)| is_due(id, round, count)).map(|entry| entry.1)
     }
 
     pub(crate) fn attached_channel(&self, peer: &NodeId) -> Option<&Arc<Channel>> {
@@ -59,7 +59,7 @@ impl ConnectionPool {
 
     /// Returns the channels that are checked at each tick.
     pub(crate) fn ticked(&mut self) -> Vec<Arc<Channel>> {
-        self.awake.retain(|peer| self.attached.get(peer).is_some_and(|it| it.needs_ticks()));
+        self.awake.retain(|peer| self.attached.get(peer).is_some_and(|channel| channel.needs_ticks()));
         let awake = self.awake.iter().filter_map(|peer| self.attached.get(peer));
         self.all().chain(awake).cloned().collect()
     }
@@ -78,7 +78,7 @@ mod tests {
     #[test]
     fn each_leaf_is_swept_within_eight_rounds_while_the_fleet_changes() {
         for leaf in (0..=u8::MAX).map(|byte| NodeId::from_bytes([byte; 32])) {
-            let rounds = || (0..8).map(|it| 251_u8.wrapping_add(it));
+            let rounds = || (0..8).map(|offset| 251_u8.wrapping_add(offset));
             assert!(rounds().all(|round| is_due(&leaf, round, SHARD_SIZE)));
             assert_eq!(rounds().filter(|round| is_due(&leaf, *round, 60_000)).count(), 1);
             assert!(rounds().any(|round| is_due(&leaf, round, 600 << (round % 3))));
