@@ -1,5 +1,4 @@
-//! A self-assembling mesh over QUIC, with membership, service discovery and RPC. It needs no
-//! broker, database or control plane.
+#![doc = include_str!("../README.md")]
 //!
 //! A [`Mesh`] is one node, identified by its Ed25519 key. It admits only peers that prove knowledge
 //! of the realm's cluster secret (`cookie` in the API), or present a [certificate](trust). It learns
@@ -13,7 +12,31 @@
 //! **Non-goals**: strongly consistent membership, exactly-once calls, a broker that stores
 //! messages.
 //!
-//! The crate `nebula` builds typed services on top of this crate.
+//! # The supported API
+//!
+//! | to | use |
+//! |---|---|
+//! | connect | [`Mesh::start`] with [`Settings`] |
+//! | disconnect | [`Mesh::shutdown`] |
+//! | advertise a service | [`Mesh::serve`] with a [`Service`](rpc::Service) |
+//! | withdraw it | [`Mesh::remove_service`] |
+//! | discover its providers | [`Mesh::view`], [`View::providers`](directory::View::providers), [`Mesh::refresh`] |
+//! | call a provider | [`Mesh::call_to`] with a [`Request`](rpc::Request) |
+//! | get the node's id | [`Mesh::id`] |
+//! | list and follow the members | [`View::nodes`](directory::View::nodes), [`Mesh::watch_members`] |
+//!
+//! That includes the types of their arguments and results. Any other item is public only because
+//! `nebula` uses it, and may change in any release, unless `nebula` re-exports it.
+//!
+//! # Cargo features
+//!
+//! | feature | adds |
+//! |---|---|
+//! | `ring` (default), `aws-lc-rs` | the cryptography of TLS |
+//! | `dht` | a distributed hash table of provider records |
+//! | `fleets` | hubs and leaves; includes `dht` |
+//! | `dns` | seeds from DNS SRV records |
+//! | `lan` | discovery by multicast DNS |
 
 #![cfg_attr(not(test), warn(clippy::let_underscore_must_use, clippy::unused_result_ok))]
 // The lower layers have a few accessors and wire types that only the optional parts use.
@@ -23,10 +46,6 @@
 #[cfg(test)]
 extern crate self as macula;
 
-#[cfg(feature = "fuzzing")]
-#[doc(hidden)]
-#[path = "fuzz.rs"]
-pub mod __fuzz;
 #[cfg(test)]
 #[path = "../tests/support/builder.rs"]
 mod builder;
@@ -37,6 +56,8 @@ pub mod disk;
 mod error;
 #[cfg(feature = "fleets")]
 pub mod fleet;
+#[cfg(feature = "fuzzing")]
+pub mod fuzz;
 pub mod identity;
 mod incidents;
 mod io;
@@ -71,15 +92,13 @@ pub use join::{
     parse_advertise, parse_listen,
 };
 pub use limits::Limits;
+#[cfg(feature = "testing")]
+pub use mesh::PeerPath;
 pub use mesh::{
-    HUB, HeldServices, KeySource, Mesh, MethodCalls, NodeKind, PeerPath, Reach, RelayLimits,
-    Settings, is_hub,
+    HUB, HeldServices, KeySource, Mesh, MethodCalls, NodeKind, Reach, RelayLimits, Settings, is_hub,
 };
-#[doc(hidden)]
 pub use nebula_util::cancel;
-#[doc(hidden)]
 pub use nebula_util::discard;
-#[doc(hidden)]
 pub use nebula_util::sync;
 #[doc(inline)]
 pub use nebula_util::text;

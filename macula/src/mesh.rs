@@ -30,6 +30,8 @@ pub(crate) mod components;
 pub(crate) mod dial;
 pub(crate) mod directory_sync;
 pub(crate) mod gossip;
+#[cfg(feature = "testing")]
+mod inspect;
 pub(crate) mod join;
 pub(crate) mod own_record;
 pub(crate) mod own_relays;
@@ -52,9 +54,11 @@ use tokio::time::Instant;
 
 use self::base::Core;
 pub use self::base::local::NodeKind;
-pub use self::base::reach::{PeerPath, Reach, RelayLimits};
+pub use self::base::reach::{Reach, RelayLimits};
 pub use self::calls::MethodCalls;
 use self::components::MeshInner;
+#[cfg(feature = "testing")]
+pub use self::inspect::PeerPath;
 pub use self::own_record::HeldServices;
 pub use self::peers::referral::{HUB, is_hub};
 pub use self::settings::{KeySource, Settings};
@@ -109,7 +113,6 @@ impl Mesh {
 
     /// The other realms with live nodes on this machine, if this node uses local discovery. It
     /// reads the runtime directory at most once a second.
-    #[doc(hidden)]
     pub fn other_local_realms(&self) -> Vec<String> {
         let mut realms =
             self.0.core.local.local_realms.as_ref().map_or_else(Vec::new, |realms| realms.get());
@@ -134,14 +137,12 @@ impl Mesh {
 
     /// Returns the next tick of this node's once-a-second tasks. Another periodic task can sleep
     /// until then, so that the process wakes up only once.
-    #[doc(hidden)]
     pub fn next_second(&self) -> Instant {
         self.0.core.local.tasks.next_tick(Duration::from_secs(1))
     }
 
     /// Like [`next_second`](Self::next_second), but every fifth second on a leaf without an access
     /// policy, which saves power.
-    #[doc(hidden)]
     pub fn next_idle_tick(&self) -> Instant {
         self.0.core.local.next_idle_tick()
     }
@@ -184,7 +185,6 @@ impl Mesh {
 
     /// Like [`watch_members`](Self::watch_members), with the record that a node had when it went
     /// down.
-    #[doc(hidden)]
     pub fn watch_member_changes(&self) -> broadcast::Receiver<MemberChange> {
         self.0.core.cluster.watch_member_changes()
     }
@@ -195,12 +195,6 @@ impl Mesh {
         self.0.core.join_status.watch_joining()
     }
 
-    /// Whether a seed or a local node has ever answered a join attempt, but authentication failed.
-    #[doc(hidden)]
-    pub fn was_join_rejected(&self) -> bool {
-        self.0.core.join_status.was_rejected()
-    }
-
     /// Whether this node has joined its cluster, or runs [standalone](Self::is_standalone).
     pub fn has_joined(&self) -> bool {
         self.0.core.join_status.has_joined()
@@ -209,7 +203,6 @@ impl Mesh {
     /// Whether `view` has the records of all members of the cluster that this node has joined.
     /// [`View::is_complete`] alone is not enough: a view from before the join misses no record, but
     /// only because it does not list the members yet.
-    #[doc(hidden)]
     pub fn is_synced(&self, view: &View) -> bool {
         view.is_complete() && self.0.core.join_status.has_joined_as_of(view)
     }
@@ -298,13 +291,6 @@ impl Mesh {
     pub fn share_fact(&self, fact: Bytes) -> Result<(), Bytes> {
         let now = Instant::now().into_std();
         self.0.core.cluster.state().load_reports_mut().set_local(fact, now)
-    }
-
-    /// Returns the latest fact received about a node, and its age.
-    pub fn fact(&self, node: &NodeId) -> Option<(Bytes, Duration)> {
-        let fact =
-            self.0.core.cluster.state().load_reports().get(node, Instant::now().into_std())?;
-        Some((fact.bytes, fact.age))
     }
 
     /// Returns the latest facts about these nodes, with their ages.

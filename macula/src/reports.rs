@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use crate::directory::NodeRecord;
 use crate::identity::NodeId;
+use crate::incidents::IncidentCause;
 
 /// A membership change.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -20,7 +21,6 @@ pub enum MemberEvent {
 }
 
 /// A membership change, with the last record of a node that is down.
-#[doc(hidden)]
 pub type MemberChange = (MemberEvent, Option<Arc<NodeRecord>>);
 
 /// The state of a peer, as this node sees it.
@@ -48,9 +48,10 @@ pub struct PeerState {
 pub struct Refusal {
     /// The address of the peer.
     pub addr: SocketAddr,
-    /// Why the peer was rejected. This is never sent to the peer. The wording may change, so
-    /// programs should use [`Mesh::refusals_with_causes`](crate::Mesh::refusals_with_causes).
+    /// Why the peer was rejected. This is never sent to the peer. The wording may change.
     pub reason: String,
+    /// The reason as a type, for programs.
+    pub cause: IncidentCause,
 }
 
 /// A message count and its total size.

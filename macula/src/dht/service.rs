@@ -27,7 +27,8 @@ pub(super) fn service(state: Arc<DhtState>) -> rpc::Service {
 }
 
 pub(super) fn placement(view: &View) -> Arc<Placement> {
-    let providers = view.providers(METHOD_ID).iter().filter(|provider| provider.key == SIGNATURE_KEY);
+    let providers =
+        view.providers(METHOD_ID).iter().filter(|provider| provider.key == SIGNATURE_KEY);
     let records = providers.filter_map(|provider| view.node(&provider.node)?.record.as_ref());
     Arc::new(Placement::new(records.map(|record| (record.node, record.incarnation))))
 }
@@ -35,7 +36,9 @@ pub(super) fn placement(view: &View) -> Arc<Placement> {
 impl Handler for DhtState {
     fn handle(&self, call: Incoming) -> HandlerFuture {
         let answer = Request::decode(&call.body)
-            .map(|request| self.participant.lock().handle(call.caller.node, request, Instant::now()))
+            .map(|request| {
+                self.participant.lock().handle(call.caller.node, request, Instant::now())
+            })
             .map(|reply| Bytes::from(encode(&reply)).into())
             .ok_or_else(|| HandlerError::Malformed("invalid DHT request".into()));
         Box::pin(ready(answer))
@@ -65,7 +68,8 @@ impl Dht {
         let term = DeadlineBudget::fixed(deadline);
         let mut request = rpc::Request::new(METHOD_ID, SIGNATURE_KEY, encode(request).into(), term);
         request.leave_if_silent = true;
-        let body = self.mesh.call_to(node, request).await.result.map_err(|error| error.to_string())?;
+        let body =
+            self.mesh.call_to(node, request).await.result.map_err(|error| error.to_string())?;
         Reply::decode(&body).ok_or_else(|| "malformed reply".into())
     }
 }

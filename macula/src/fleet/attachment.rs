@@ -45,7 +45,6 @@ const RECONNECT_SPREAD: Duration = Duration::from_millis(500);
 impl Mesh {
     /// Waits until this leaf is attached. Returns the hub, and a future for the end of that
     /// attachment. This method is cancel safe.
-    #[doc(hidden)]
     pub async fn attachment(&self) -> (NodeId, impl Future<Output = ()> + Send + '_) {
         let mut states = self.fleet().attachment.state.subscribe();
         // The sender lives as long as `self`, so waiting cannot fail.
@@ -57,7 +56,9 @@ impl Mesh {
         };
         (channel.link.peer.id, async move {
             states
-                .wait_for(|state| state.channel.as_ref().is_none_or(|current| !Arc::ptr_eq(current, &channel)))
+                .wait_for(|state| {
+                    state.channel.as_ref().is_none_or(|current| !Arc::ptr_eq(current, &channel))
+                })
                 .await
                 .discard("the sender outlives this wait");
         })
@@ -65,7 +66,6 @@ impl Mesh {
 
     /// Returns how many calls of its hub's quota this leaf has spent on other requests than events,
     /// unless the hub has refilled them, and resets that count. `hub_quota` is in calls per second.
-    #[doc(hidden)]
     pub fn take_unpaced_calls(&self, hub_quota: Option<u32>) -> u64 {
         let channel = self.fleet().attachment.state.borrow().channel.clone();
         channel.map_or(0, |channel| channel.take_unpaced_calls(hub_quota))
@@ -148,9 +148,11 @@ impl Attachment {
     /// Sets up a dialled connection. Unless the leaf attaches by it, it reaches its idle timeout.
     pub(crate) fn open_channel(
         self: &Arc<Self>,
-        link: (Arc<PeerLink>, LaneStream),
+        link: Arc<PeerLink>,
+        stream: LaneStream,
     ) -> Arc<Channel> {
-        let channel = Channel::start(link, self.local.server.clone(), Box::new(Arc::clone(self)));
+        let channel =
+            Channel::start(link, stream, self.local.server.clone(), Box::new(Arc::clone(self)));
         channel.count_unpaced_calls();
         self.connections.pool().retire(channel.clone());
         channel
@@ -237,12 +239,14 @@ impl Attachment {
         change: impl FnOnce(&mut AttachmentState) -> bool,
     ) {
         self.state.send_if_modified(|state| {
-            state.channel.as_ref().is_some_and(|current| Arc::ptr_eq(current, channel)) && change(state)
+            state.channel.as_ref().is_some_and(|current| Arc::ptr_eq(current, channel))
+                && change(state)
         });
     }
 
     fn on_fleet_message(&self, channel: &Arc<Channel>, message: FleetMessage) {
-        let pending = || Some(self.pending.lock().take_if(|request| Arc::ptr_eq(&request.0, channel))?.1);
+        let pending =
+            || Some(self.pending.lock().take_if(|request| Arc::ptr_eq(&request.0, channel))?.1);
         match message {
             FleetMessage::Attached { leaves, idle_timeout, hubs } => {
                 self.learn(hubs);

@@ -107,9 +107,11 @@ impl Batches {
 
     fn join(&self, entry: Entry, request: Request, tail: Vec<Bytes>) -> Arc<Batch> {
         let mut open = self.open.lock();
-        for batch in open.iter().filter_map(Weak::upgrade).filter(|other| other.hub == entry.to.hub) {
+        for batch in open.iter().filter_map(Weak::upgrade).filter(|other| other.hub == entry.to.hub)
+        {
             let mut entries = batch.entries.lock();
-            if let Some(open) = entries.as_mut().filter(|entries| entries.len() < MAX_SEALS * MAX_TICKETS)
+            if let Some(open) =
+                entries.as_mut().filter(|entries| entries.len() < MAX_SEALS * MAX_TICKETS)
                 && batch.has_content(&request, &tail)
             {
                 open.push(entry);
@@ -134,7 +136,12 @@ impl Batches {
         }
         self.open.lock().retain(|other| !other.ptr_eq(&batch));
         let take = |batch: Arc<Batch>| {
-            Some((batch.hub, batch.request.clone(), batch.tail.clone(), batch.entries.lock().take()?))
+            Some((
+                batch.hub,
+                batch.request.clone(),
+                batch.tail.clone(),
+                batch.entries.lock().take()?,
+            ))
         };
         let Some((hub, request, tail, mut entries)) = batch.upgrade().and_then(take) else {
             return;
@@ -164,10 +171,12 @@ impl Batches {
         let hash = mesh.wrap(&self.address, &mut request, &mut payload);
         let mut manifest = Manifest(Vec::new());
         for entries in entries.chunks(MAX_TICKETS) {
-            let seal = mesh.seal(&hash, entries.iter().map(|entry| &entry.to), request.term.deadline());
-            manifest
-                .0
-                .push(SealedTargets { nodes: entries.iter().map(|entry| entry.to.node).collect(), seal });
+            let seal =
+                mesh.seal(&hash, entries.iter().map(|entry| &entry.to), request.term.deadline());
+            manifest.0.push(SealedTargets {
+                nodes: entries.iter().map(|entry| entry.to.node).collect(),
+                seal,
+            });
             consume_budget().await;
         }
         if hub == mesh.id() {

@@ -28,7 +28,6 @@ pub struct NextHop {
     pub body: Bytes,
 }
 
-#[doc(hidden)]
 impl Mesh {
     /// Routes the body of a request from `sender` to the method `forward`.
     ///

@@ -34,7 +34,6 @@ const MAX_LEAVES_PER_NAME: usize = 2;
 const MAX_REPLACED: usize = 1024;
 /// The leaves of a draining hub are spread over this time each, to pace their handshakes.
 const HANDOVER_TIME_PER_LEAF: Duration = Duration::from_millis(1);
-#[doc(hidden)]
 impl Mesh {
     /// Starts or resumes attaching leaves, if this node has the hub's tag.
     pub fn accept_leaves(&self) {
@@ -220,11 +219,16 @@ impl Hub {
         if !self.is_accepting.load(SeqCst) || !is_usable || leaf.channel.link.is_closed() {
             return Err(Rejection::NotAccepting);
         }
-        let verdict = self.shedding.lock().as_mut().map(|shedding| shedding.on_request(*node, Instant::now()));
+        let verdict = self
+            .shedding
+            .lock()
+            .as_mut()
+            .map(|shedding| shedding.on_request(*node, Instant::now()));
         if verdict == Some(Verdict::Reject) {
             return Err(Rejection::NotAccepting);
         }
-        let is_namesake = |other: &&Leaf| other.record().name == *name && other.record().node != *node;
+        let is_namesake =
+            |other: &&Leaf| other.record().name == *name && other.record().node != *node;
         let namesakes = Vec::from_iter(table.with_short_name(name).filter(is_namesake).cloned());
         let is_crowded = namesakes.len() >= MAX_LEAVES_PER_NAME;
         if let Some(evicted) =
@@ -331,7 +335,9 @@ impl Hub {
                 if is_excluded {
                     self.referrer.send_revocation(&channel, &certs.certificate);
                     self.reject(&channel, name, Rejection::NotAccepting);
-                } else if certificate.is_some_and(|proved| !proved.id.covers(name) || proved.id.tags != *tags) {
+                } else if certificate
+                    .is_some_and(|proved| !proved.id.covers(name) || proved.id.tags != *tags)
+                {
                     self.update(&channel, &offer.encode());
                 }
                 consume_budget().await;

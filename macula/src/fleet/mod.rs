@@ -103,8 +103,8 @@ impl FleetHook for Fleet {
         self.hub.detach(channel);
     }
 
-    fn open_dialled(&self, link: (Arc<PeerLink>, LaneStream)) -> Arc<Channel> {
-        self.attachment.open_channel(link)
+    fn open_dialled(&self, link: Arc<PeerLink>, stream: LaneStream) -> Arc<Channel> {
+        self.attachment.open_channel(link, stream)
     }
 
     fn hub(&self) -> Option<NodeId> {

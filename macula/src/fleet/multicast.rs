@@ -48,7 +48,6 @@ impl Mesh {
     /// # Cancel safety
     ///
     /// Not cancel safe: dropping the future cancels the calls in flight.
-    #[doc(hidden)]
     pub async fn serve_multicast(self, call: Incoming) -> Result<Answer, HandlerError> {
         let (manifest, payload) = split(&call.body).map_err(malformed)?;
         let mut deliveries =

@@ -197,8 +197,9 @@ impl HubSearch {
             if let AttachError::Rejected(reason) = &error {
                 is_any_full |= matches!(reason, Rejection::Full(_));
                 // The rejection has named other hubs.
-                let is_new =
-                    |candidate: &Candidate| candidate.addr.as_ref().is_ok_and(|addr| !dialled.contains(addr));
+                let is_new = |candidate: &Candidate| {
+                    candidate.addr.as_ref().is_ok_and(|addr| !dialled.contains(addr))
+                };
                 let suggested = self.known_hubs().into_iter().find(is_new);
                 if let Some(hub) = suggested.filter(|_| tried.len() + 1 < DIALS_PER_ROUND) {
                     self.untried.retain(|untried| untried.addr != hub.addr);
@@ -251,8 +252,9 @@ impl HubSearch {
             self.reporter.note_incident(IncidentKind::NoSeed, target, outcome);
         }
         if let Some(left_out) = self.reporter.may_log(LogTopic::Refused, LogSubject::ThisNode) {
-            let reasons =
-                Vec::from_iter(tried.iter().map(|attempt| format!("{}: {}", attempt.target, attempt.outcome)));
+            let reasons = Vec::from_iter(
+                tried.iter().map(|attempt| format!("{}: {}", attempt.target, attempt.outcome)),
+            );
             tracing::warn!(target: "macula::fleet", reason = reasons.join("; "), left_out, "cannot attach to a hub; retrying");
         }
         self.join_status.update_progress(JoinStage::Searching, false, tried);
@@ -265,7 +267,8 @@ impl HubSearch {
         };
         let Some(current) = self.attachment.state.borrow().channel.clone() else { return };
         let last_addr = self.last_addr().filter(|_| !current.link.is_tunnelled);
-        let is_other = |candidate: &Candidate| last_addr.is_none_or(|last| candidate.addr != Ok(last));
+        let is_other =
+            |candidate: &Candidate| last_addr.is_none_or(|last| candidate.addr != Ok(last));
         let hub = self.known_hubs().into_iter().find(is_other).map(|hub| (hub, false));
         let seeds = self.seeds().await.into_iter().filter(is_other).map(|seed| (seed, true));
         for (candidate, is_seed) in
@@ -273,7 +276,8 @@ impl HubSearch {
         {
             match self.try_attach(&candidate, self.link_factor).await {
                 (Some(peer), Ok(()) | Err(AttachError::Rejected(_))) => {
-                    if is_seed || holder(&peer).is_none_or(|found| Some(found) != holder(&current)) {
+                    if is_seed || holder(&peer).is_none_or(|found| Some(found) != holder(&current))
+                    {
                         return;
                     }
                 }
@@ -318,8 +322,9 @@ impl HubSearch {
         seeds.sort_by_key(|seed| is_redirected && hubs.iter().all(|hub| hub.addr != seed.addr));
         // A seed has the host name that a proxy or an ingress may need.
         hubs.retain(|hub| seeds.iter().all(|seed| seed.addr != hub.addr));
-        let mut all =
-            Vec::from_iter([hubs, seeds].into_iter().flat_map(|candidates| candidates.into_iter().enumerate()));
+        let mut all = Vec::from_iter(
+            [hubs, seeds].into_iter().flat_map(|candidates| candidates.into_iter().enumerate()),
+        );
         all.shuffle(&mut rand::rng());
         all.sort_by_key(|(position, _)| *position);
         // A hub that sends this leaf away may be partitioned, and name only the hubs on its side.
@@ -361,7 +366,8 @@ impl HubSearch {
         };
         let mut all =
             Vec::from_iter(join_all(seeds.into_iter().map(resolve)).await.into_iter().flatten());
-        let local = self.sources.local_peers.iter_mut().flat_map(|peers| peers.live_peers(|_, _| false));
+        let local =
+            self.sources.local_peers.iter_mut().flat_map(|peers| peers.live_peers(|_, _| false));
         all.extend(local.map(|(_, addr)| Candidate {
             host: None,
             addr: Ok(addr),
@@ -381,7 +387,7 @@ async fn dial(dialler: &Arc<Dialler>, candidate: &Candidate) -> Result<Arc<Chann
         &Ok(addr) => {
             let owned = Arc::clone(dialler);
             let udp = async move { owned.dial(addr, None).await }.boxed();
-            dialler.dial_udp_or_tcp((addr, udp), &targets, None).await
+            dialler.dial_udp_or_tcp(addr, udp, &targets, None).await
         }
     };
     Ok(dialled?)

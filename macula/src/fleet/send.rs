@@ -44,7 +44,6 @@ pub struct Address {
     pub selector: String,
 }
 
-#[doc(hidden)]
 impl Mesh {
     /// Wraps a request in a signed call, and returns the node to which it must be sent.
     pub fn sign_call(

@@ -92,7 +92,6 @@ impl Leaf {
     }
 
     /// The hub's [`leaf_calls_per_second`](crate::Limits::leaf_calls_per_second).
-    #[doc(hidden)]
     pub fn quota(&self) -> u32 {
         self.channel.quota_rate()
     }

@@ -4,7 +4,7 @@ use super::named_enum::named_enum;
 
 named_enum! {
     /// Why an [incident](crate::Incident) occurred, or why a peer was
-    /// [rejected](crate::Mesh::refusals_with_causes). Serialized as its [name](Self::name).
+    /// [rejected](crate::Mesh::refusals). Serialized as its [name](Self::name).
     ///
     /// Incidents of these [kinds](crate::IncidentKind) have a cause: `Refused`, `NotAdmitted`,
     /// `CertificateRejected`, `SilentSeed`, `NoSeed`, `ActivationFailed` and `MissingImport`. A seed

@@ -13,15 +13,14 @@ use nebula_util::wait::deadline_after;
 use tokio::time::{Instant, timeout_at};
 
 use super::Mesh;
-use super::base::reach::PeerPath;
 use crate::identity::NodeId;
+use crate::limits::Limits;
 use crate::reports::PeerState;
 use crate::rpc::client::ChannelProvider;
 use crate::rpc::{
     CallCounts, CompletionQueue, QueuedRequest, Request, RequestTemplate, ResponseFuture,
     StartInput, VectoredRequest,
 };
-use crate::transport::relay::node_addr::NodeIdPrefix;
 use crate::wire::ReplyStatus;
 
 /// After the first node answers a ping, the others have this long to answer, plus the latency of
@@ -42,7 +41,6 @@ pub struct MethodCalls {
 
 impl MethodCalls {
     /// Creates the statistics of a method.
-    #[doc(hidden)]
     pub fn new(service: String, method: String, counts: CallCounts) -> Self {
         Self { service, method, counts }
     }
@@ -58,25 +56,9 @@ impl Mesh {
         self.call_vectored(node, request, Vec::new(), None)
     }
 
-    /// Like [`call_to`](Self::call_to), but sends the request before it returns if there is a
-    /// connection. `now` is the current time, and `waker` is woken when the future should be
-    /// polled.
-    ///
-    /// # Cancel safety
-    ///
-    /// Dropping the future cancels the call. The method may have run, completely or in part.
-    pub fn call_now(
-        &self,
-        node: NodeId,
-        request: Request,
-        now: Instant,
-        waker: &Waker,
-    ) -> ResponseFuture {
-        self.call_vectored(node, request, Vec::new(), Some((now, waker)))
-    }
-
-    /// Like [`call_to`](Self::call_to), or like [`call_now`](Self::call_now) if `now` is given, for
-    /// a body in several chunks: `request.body`, followed by `tail`.
+    /// Like [`call_to`](Self::call_to), for a body in several chunks: `request.body`, followed by
+    /// `tail`. Given the current time and the waker of the polling task as `now`, it sends the
+    /// request before it returns if there is a connection.
     ///
     /// The chunks are not copied. The handler receives them as one body, also on a node of an older
     /// release, and [`Limits::max_body`](crate::Limits) applies to their total length.
@@ -108,7 +90,6 @@ impl Mesh {
 
     /// Sends a request whose result goes to `queue` with `index`. Returns `None` if that would have
     /// to wait, for example for a connection; nothing was sent then.
-    #[doc(hidden)]
     pub fn send_queued(
         &self,
         node: &NodeId,
@@ -119,29 +100,16 @@ impl Mesh {
         request.send(self.0.dialler.channel(node)?, queue, index)
     }
 
-    /// The node's [`Limits::max_body`](crate::Limits::max_body).
-    #[doc(hidden)]
-    pub fn max_body(&self) -> usize {
-        self.0.core.local.limits.max_body
+    /// Returns the node's limits, with the defaults and caps applied.
+    #[inline]
+    pub fn limits(&self) -> &Limits {
+        &self.0.core.local.limits
     }
 
     /// Calls a streaming method, which has an input stream or a stream of reply items, on one node.
     /// The future resolves with an empty result when the handler starts sending items, and then
     /// [provides them](ResponseFuture::take_items). `input` is called when the request is sent.
-    ///
-    /// # Cancel safety
-    ///
-    /// Dropping the future cancels the call. The method may have run, completely or in part.
-    pub fn open_to(
-        &self,
-        node: NodeId,
-        request: Request,
-        input: Option<StartInput>,
-    ) -> ResponseFuture {
-        self.open_vectored(node, request, Vec::new(), input)
-    }
-
-    /// Like [`open_to`](Self::open_to), for a body in [several chunks](Self::call_vectored).
+    /// The body may have [several chunks](Self::call_vectored).
     ///
     /// # Cancel safety
     ///
@@ -153,12 +121,8 @@ impl Mesh {
         tail: Vec<Bytes>,
         input: Option<StartInput>,
     ) -> ResponseFuture {
-        ResponseFuture::opening(
-            self.0.dialler.clone(),
-            node,
-            VectoredRequest { request, tail },
-            input,
-        )
+        let request = VectoredRequest { request, tail };
+        ResponseFuture::opening(self.0.dialler.clone(), node, request, input)
     }
 
     /// Resolves when the node has received the requests that were [sent](ResponseFuture::is_sent)
@@ -167,7 +131,6 @@ impl Mesh {
     /// A large request has a stream of its own, and may otherwise overtake earlier requests.
     ///
     /// This method is cancel safe.
-    #[doc(hidden)]
     pub async fn flush(&self, node: NodeId) {
         if let Some(channel) =
             self.0.core.connections.channel(&node).filter(|channel| channel.calls().len() > 0)
@@ -228,7 +191,6 @@ impl Mesh {
     }
 
     /// Waits until no call from another node is running or queued. This method is cancel safe.
-    #[doc(hidden)]
     pub async fn until_idle(&self) {
         self.0.core.local.server.idle().await;
     }
@@ -282,25 +244,6 @@ impl Mesh {
             .rejections
             .record(ReplyStatus::Overloaded { retry_after: Duration::ZERO });
     }
-}
-
-impl Mesh {
-    /// Returns the current path to a peer, or `None` without a connection.
-    pub fn path(&self, node: &NodeId) -> Option<PeerPath> {
-        let channel = self.0.core.connections.channel(node)?;
-        if !channel.link.is_relayed {
-            let path = if channel.link.is_tunnelled { PeerPath::Tcp } else { PeerPath::Direct };
-            return Some(path(self.0.core.local.endpoint.origin(channel.link.remote_addr())));
-        }
-        let socket = self.0.core.local.endpoint.relays.as_ref();
-        let relay =
-            socket.and_then(|socket| socket.table.lock().relay_of(&NodeIdPrefix::new(node)));
-        let view = self.view();
-        let relay = relay.and_then(|relay| {
-            view.nodes().iter().find(|node| NodeIdPrefix::new(&node.id) == relay)
-        });
-        Some(PeerPath::Relayed(relay.map(|relay| relay.id)))
-    }
 
     /// Whether the current connection to a peer is relayed.
     pub fn is_relayed(&self, node: &NodeId) -> bool {
@@ -314,24 +257,12 @@ impl Mesh {
                 .is_some_and(|channel| channel.link.is_relayed)
     }
 
-    /// Whether a node has a relayed path as a fallback if it does not respond directly.
-    pub fn has_relayed_path(&self, node: &NodeId) -> bool {
-        self.0.dialler.has_relays(node)
-    }
-
     /// The load that other nodes put on a peer, if it has replied in the last two seconds. Unlike
     /// [`PeerState::foreign_load`], this distinguishes an idle peer from a peer without a recent
     /// report.
-    #[doc(hidden)]
     pub fn reported_foreign_load(&self, node: &NodeId) -> Option<u16> {
         let channel = self.0.core.connections.pool().channel(node).cloned()?;
         channel.recent_load().map(|(_, foreign)| foreign)
-    }
-
-    /// Returns [`Limits::acceptable_pause`](crate::Limits::acceptable_pause).
-    #[doc(hidden)]
-    pub fn acceptable_pause(&self) -> Duration {
-        self.0.core.local.limits.acceptable_pause
     }
 
     /// Returns the state of a peer.

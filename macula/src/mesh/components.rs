@@ -122,8 +122,8 @@ impl ChannelOpener for MeshInner {
         if self.core.local.is_via_hub()
             && let Some(fleet) = self.fleet.get()
         {
-            let link = self.supervisor.link(connection, admitted, true);
-            return Box::pin(std::future::ready(fleet.open_dialled(link)));
+            let (link, stream) = self.supervisor.link(connection, admitted, true);
+            return Box::pin(std::future::ready(fleet.open_dialled(link, stream)));
         }
         Box::pin(self.dispatcher.open_channel(connection, admitted, true))
     }

@@ -141,7 +141,7 @@ impl Dialler {
             // A peer that is dialled without a known id is a seed.
             self.reach.refine_guessed_addr(addr, expected.is_none()).await;
             self.reach
-                .detect_nat(addr, observed_addr, (expected.is_none(), established.rtt()))
+                .detect_nat(addr, observed_addr, expected.is_none().then(|| established.rtt()))
                 .await;
             match admission::dial(established, &self.local.trust, &self.join_status.introduction())
                 .await

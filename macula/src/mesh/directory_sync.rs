@@ -220,7 +220,8 @@ impl DirectorySync {
             let state = self.cluster.state();
             let diff = state.replica().compare(&remote_digest);
             let newer = diff.to_send.iter();
-            let newer: Vec<_> = newer.filter_map(|node| self.record_to_send(&state, node)).collect();
+            let newer: Vec<_> =
+                newer.filter_map(|node| self.record_to_send(&state, node)).collect();
             let is_diverged = diff.to_request.is_empty() && state.has_settled();
             self.is_diverged.store(is_diverged, Ordering::Relaxed);
             (diff.to_request, newer, state.has_settled())
@@ -312,7 +313,8 @@ impl DirectorySync {
                         || rand::rng().random_ratio(1, UNSETTLED_ROUNDS));
                 let missed = state.replica().missed_joins(MISSED_GOSSIP_DELAY, now);
                 let missed = missed.filter(|_| !self.local.is_partial);
-                let missed = missed.filter_map(|record| Some((record.node, *record.addrs.first()?)));
+                let missed =
+                    missed.filter_map(|record| Some((record.node, *record.addrs.first()?)));
                 let missed = missed.sample(&mut rand::rng(), MAX_MISSED_NODE_DIALS);
                 (should_compare.then(|| state.replica().summary()), batch, missed)
             };

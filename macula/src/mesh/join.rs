@@ -354,9 +354,6 @@ impl JoinTask {
         if self.join_status.has_met_peer() {
             attempts.mark_previously_reachable();
         }
-        if result.was_rejected {
-            self.join_status.note_rejection();
-        }
 
         let hint = (result.cause == Some(IncidentCause::Timeout)).then_some(
             "check that UDP reaches the seed; in a network without UDP, set `tcp_fallback` on all \

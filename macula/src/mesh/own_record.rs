@@ -240,7 +240,6 @@ impl Mesh {
     ///
     /// # Errors
     /// The record would exceed a limit. Nothing is changed.
-    #[doc(hidden)]
     pub fn publish_replica_counts(&self) -> Result<(), ServeError> {
         self.0.publisher.change_services(|_| Ok(()))
     }

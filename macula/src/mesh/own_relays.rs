@@ -172,8 +172,9 @@ impl RelayKeeper {
             } else {
                 Vec::new()
             };
-            for channel in
-                channels.iter().filter(|channel| is_full_check || rebound_links.contains(&channel.link.token))
+            for channel in channels
+                .iter()
+                .filter(|channel| is_full_check || rebound_links.contains(&channel.link.token))
             {
                 // Lock order: this locks the connection, whose packet processing locks the table.
                 let addr = channel.link.peer_addr();
@@ -193,7 +194,8 @@ impl RelayKeeper {
             .range(node.first_id()..)
             .next()
             .map(|(_, member)| *member);
-        let member = member.filter(|member| NodeIdPrefix::new(&member.id) == node && !needs_relay(member));
+        let member =
+            member.filter(|member| NodeIdPrefix::new(&member.id) == node && !needs_relay(member));
         let mut pool = self.connections.pool();
         if let Some(member) = member
             && pool.channel(&member.id).is_none()

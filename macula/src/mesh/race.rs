@@ -21,7 +21,6 @@ impl Mesh {
     /// Pings or dials the nodes from the front, in growing batches of which each has a head start.
     ///
     /// This method is cancel safe.
-    #[doc(hidden)]
     pub async fn first_to_answer(&self, mut rest: &[NodeId], timeout: Duration) -> Option<NodeId> {
         let ping = |node| async move { self.answering(&[node], timeout).await.pop() };
         let mut pings = FuturesUnordered::new();
@@ -29,7 +28,8 @@ impl Mesh {
         while !rest.is_empty() || !pings.is_empty() {
             let head_start = rest.first().map_or(timeout, |first| {
                 let round_trip = self.peer(first).round_trip;
-                round_trip.map_or_else(|| self.dial_head_start(), |latency| latency + PING_HEAD_START)
+                round_trip
+                    .map_or_else(|| self.dial_head_start(), |latency| latency + PING_HEAD_START)
             });
             for node in rest.split_off(..batch.min(rest.len()))? {
                 pings.push(ping(*node));
@@ -46,7 +46,6 @@ impl Mesh {
     }
 
     /// The path to an unconnected node is assumed to be as long as the longest known one.
-    #[doc(hidden)]
     pub fn dial_head_start(&self) -> Duration {
         let view = self.view();
         let round_trips = view.nodes().iter().filter_map(|node| self.peer(&node.id).round_trip);

@@ -52,21 +52,18 @@ impl Mesh {
 
     /// Makes a draining node abort the streams and replies of lost peers once 90 % of `grace` have
     /// passed, so that its shutdown finishes in time. The earliest deadline applies.
-    #[doc(hidden)]
     pub fn limit_wait_for_lost_peers(&self, grace: Duration) {
         self.0.core.local.server.limit_wait_for_lost_peers(deadline_after(grace / 10 * 9));
     }
 
     /// Whether the deadline of [`limit_wait_for_lost_peers`](Self::limit_wait_for_lost_peers) is
     /// still ahead, or not set.
-    #[doc(hidden)]
     pub fn waits_for_lost_peers(&self) -> bool {
         self.0.core.local.server.waits_for_lost_peers()
     }
 
     /// Aborts the running handlers of other nodes' calls. None is polled again, and each caller
     /// learns that its call was aborted.
-    #[doc(hidden)]
     pub fn abort_calls(&self) {
         self.0.core.connections.all_channels().iter().for_each(|channel| channel.abort_handlers());
         self.0.core.local.server.stopped.cancel();

@@ -17,12 +17,12 @@ mod access;
 mod adoption;
 mod reload;
 mod revocations;
+mod status;
 #[cfg(test)]
 mod tests;
 mod warnings;
 
 use std::sync::Arc;
-use std::time::SystemTime;
 
 use bytes::Bytes;
 use tokio::time::timeout_at;
@@ -30,7 +30,6 @@ use tokio::time::timeout_at;
 use self::access::PolicyWarnings;
 pub(crate) use self::reload::LoadedTrust;
 use self::warnings::LoggedWarnings;
-use super::Mesh;
 use super::base::Core;
 use super::base::cluster::Cluster;
 use super::base::connections::Connections;
@@ -47,90 +46,12 @@ use crate::text::Safe;
 use crate::transport::link::PeerLink;
 use crate::trust::certificates::signed::MAX_SIGNED_BYTES;
 use crate::trust::policy::TrustPolicy;
-use crate::trust::{Certificate, CertificateError, TrustStatus};
+use crate::trust::{Certificate, CertificateError};
 use crate::util::log_throttle::{LogSubject, LogTopic};
 use crate::wire::{Message, TrustMessage};
 
 /// Records with the certificates that their credentials prove.
 type VerifiedRecords = Vec<(Arc<NodeRecord>, Arc<Certificate>)>;
-
-impl Mesh {
-    /// Returns the fingerprints of this node's cluster secrets, its certificate and its CAs.
-    ///
-    /// ```
-    /// # fn example(mesh: &macula::Mesh) {
-    /// let is_rotating = mesh.trust_status().accepted_cookie.is_some();
-    /// # }
-    /// ```
-    pub fn trust_status(&self) -> TrustStatus {
-        let peers = self.0.hidden_peers.peer_certificates().into_iter();
-        let (attached, others) = peers.partition(|(node, _)| self.is_attached(node));
-        self.0.core.local.trust.status_with_peers(others, attached)
-    }
-
-    /// Checks that other nodes can still accept this node's certificate, if it has one.
-    ///
-    /// ```
-    /// # fn example(mesh: &macula::Mesh) {
-    /// if let Err(error) = mesh.check_certificate() {
-    ///     eprintln!("this node is excluded: {error}");
-    /// }
-    /// # }
-    /// ```
-    ///
-    /// # Errors
-    ///
-    /// This node has verified a revocation of its certificate, or the certificate has expired by
-    /// this node's clock and the node has no cluster secret. A peer's mere claim is no error,
-    /// unless this node's own `policy.toml` rejects the certificate too.
-    pub fn check_certificate(&self) -> Result<(), CertificateError> {
-        self.0.core.local.trust.check_own_certificate()
-    }
-
-    /// Whether this node accepts only certificates, so that all names and tags that it knows are
-    /// proved.
-    pub fn requires_certificates(&self) -> bool {
-        self.0.core.local.trust.policy.load().requires_certificates()
-    }
-
-    /// Returns the verified certificate of this node, of a member, or of a hidden node that is
-    /// connected to this node.
-    ///
-    /// ```
-    /// # fn example(mesh: &macula::Mesh, caller: macula::identity::NodeId) {
-    /// let role = mesh.certificate(&caller).map(|certificate| certificate.id.role);
-    /// # }
-    /// ```
-    pub fn certificate(&self, node: &NodeId) -> Option<Arc<Certificate>> {
-        if *node == self.id() {
-            return Some(Arc::clone(
-                &self.0.core.local.trust.policy.load().certs.as_ref()?.certificate,
-            ));
-        }
-        let member = self.0.core.cluster.state().certificate(node);
-        member.or_else(|| self.hidden_peer_certificate(node))
-    }
-
-    /// Returns the expiry of this node's certificate, or the earlier one of its root CA if the
-    /// policy enforces that.
-    #[doc(hidden)]
-    pub fn certificate_expiry(&self) -> Option<SystemTime> {
-        Some(self.0.core.local.trust.policy.load().certs.as_ref()?.expires())
-    }
-
-    /// Returns the members that the cluster has, but this hidden node rejects, each with the
-    /// reason. Their names are not proved.
-    #[doc(hidden)]
-    pub fn omitted_members(&self) -> Vec<(String, CertificateError)> {
-        self.0.core.cluster.state().omitted.values().cloned().collect()
-    }
-
-    /// Returns the verified certificate of a hidden node that is connected to this node.
-    #[doc(hidden)]
-    pub fn hidden_peer_certificate(&self, node: &NodeId) -> Option<Arc<Certificate>> {
-        self.0.hidden_peers.peer_certificate(node)
-    }
-}
 
 /// Keeps the trust store current, and evicts the peers and records that it no longer accepts.
 pub(crate) struct TrustEnforcer {

@@ -22,7 +22,6 @@ mod adaptive;
 mod decision;
 mod fair_queue;
 mod flow;
-#[doc(hidden)]
 pub mod hold_time;
 mod method_limits;
 mod permit;
@@ -30,7 +29,6 @@ mod shedding;
 mod slots;
 
 use std::fmt;
-use std::future::pending;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -38,7 +36,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use tokio::time::Instant;
 
-pub use self::decision::{Admission, Entry};
+pub use self::decision::Admission;
 pub use self::flow::{Flow, Priority};
 use self::hold_time::MeanHoldTime;
 use self::method_limits::{LimiterOutcome, MethodLimits, Observation};
@@ -50,7 +48,7 @@ use crate::sync::Mutex;
 pub use crate::wire_keys::PRIORITY_HEADER;
 
 /// Upper bound for a gate's concurrency limit.
-pub const MAX_CONCURRENT: usize = 1 << 20;
+const MAX_CONCURRENT: usize = 1 << 20;
 
 /// The last sixteen of every 256 calls are timed, starting at this index. Calls are sampled because
 /// reading the clock costs about as much as entering the gate.
@@ -79,7 +77,7 @@ pub struct Gate {
 
 impl Gate {
     /// Creates a gate for `max_concurrent` running calls (clamped to the range 1 to
-    /// [`MAX_CONCURRENT`]) and `queue` waiting calls. With a `queue` of zero, excess calls are
+    /// 2²⁰) and `queue` waiting calls. With a `queue` of zero, excess calls are
     /// rejected immediately.
     pub fn new(max_concurrent: usize, queue: usize) -> Arc<Self> {
         Arc::new(Self::with_outer(None, max_concurrent, queue))
@@ -103,7 +101,6 @@ impl Gate {
     /// collapse. The limit applies to calls that enter through [`admit`](Self::admit), and is
     /// adjusted based on [observed](Permit::observe) calls. The gate keeps state for every method
     /// number that it sees.
-    #[doc(hidden)]
     pub fn adaptive(max_concurrent: usize, queue: usize) -> Arc<Self> {
         let limits = Some(MethodLimits::new(max_concurrent.saturating_add(queue)));
         Arc::new(Self { limits, ..Self::with_outer(None, max_concurrent, queue) })
@@ -124,9 +121,8 @@ impl Gate {
         }
     }
 
-    /// Turns off adaptive limits and eviction, so that [`admit`](Self::admit) decides like
-    /// [`enter_for`](Self::enter_for). Call it before the first call enters.
-    #[doc(hidden)]
+    /// Turns off adaptive limits and eviction, so that the queue is plain FIFO.
+    /// Call it before the first call enters.
     pub fn make_static(&self) {
         self.is_static.store(true, Ordering::Relaxed);
     }
@@ -135,37 +131,14 @@ impl Gate {
         self.is_static.load(Ordering::Relaxed)
     }
 
-    /// Requests a slot for a call without a deadline. Allocates only when the call has to wait.
-    pub fn enter(self: &Arc<Self>) -> Entry {
-        self.enter_for(|| Duration::ZERO)
-    }
-
-    /// Requests a slot for a call with a deadline.
+    /// Requests a slot, and allocates only if the call has to wait. `call` returns the flow and the
+    /// remaining time, and is evaluated only if the call may have to wait.
     ///
-    /// `time_left` returns the remaining time, and is evaluated only if the call would have to
-    /// queue. The call is rejected if the expected wait, plus a 25% margin on that wait, plus the
-    /// mean slot hold time exceeds `time_left`. If the mean hold time alone exceeds `time_left`,
-    /// only the wait is compared with `time_left`: the handler may extend the deadline, but not
-    /// before it has started.
-    ///
-    /// This check is skipped until there are eight samples. It is also skipped if `time_left` is
-    /// zero, so the caller must detect expired calls itself.
-    pub fn enter_for(self: &Arc<Self>, time_left: impl Fn() -> Duration) -> Entry {
-        match self.enter_slots(&|| QueueRequest { flow: None, time_left: time_left() }) {
-            Admission::Admitted(permit) => Entry::Admitted(permit),
-            Admission::Rejected(retry_after) => Entry::Refused { retry_after },
-            Admission::Queued(grant) => Entry::Queued(Box::pin(async {
-                match grant.await {
-                    Ok(permit) => permit,
-                    // A call without a flow is never evicted.
-                    Err(_) => pending().await,
-                }
-            })),
-        }
-    }
-
-    /// Like [`enter_for`](Self::enter_for), but with fair load shedding and adaptive limits. `call`
-    /// returns the flow and the remaining time, and is evaluated only if the call may have to wait.
+    /// The call is rejected if the expected wait, plus a 25% margin on that wait, plus the mean slot
+    /// hold time exceeds the remaining time. If the mean hold time alone exceeds that time, only the
+    /// wait counts: the handler may extend the deadline, but not before it has started. This check is
+    /// skipped until there are eight samples. It is also skipped if no time remains, so the caller
+    /// must detect expired calls itself.
     ///
     /// Instead of being rejected, a new call evicts queued calls of a lower priority. Once the gate
     /// has been shedding load for a second, a new call also evicts calls of a method or a caller
@@ -186,7 +159,6 @@ impl Gate {
     /// # }
     /// ```
     #[inline]
-    #[doc(hidden)]
     pub fn admit(self: &Arc<Self>, call: impl Fn() -> (Flow, Duration)) -> Admission {
         // Calls bypass the limiters unless some method has a limit, or is being examined for one.
         if let Some(limits) = self.limits.as_ref().filter(|limits| limits.is_any_engaged()) {
@@ -357,7 +329,6 @@ impl Gate {
     }
 
     /// The adaptive concurrency limit of a method, while it has one.
-    #[doc(hidden)]
     pub fn adaptive_limit(&self, method: u64) -> Option<usize> {
         self.limits.as_ref()?.limit(method)
     }
@@ -365,7 +336,6 @@ impl Gate {
     /// Whether the gate is falling behind: more calls are queued than can run, or a method of an
     /// adaptive gate is limited or much slower than usual.
     #[inline]
-    #[doc(hidden)]
     pub fn is_congested(&self) -> bool {
         self.slots.waiting() > self.max_concurrent
             || self.limits.as_ref().is_some_and(|limits| limits.is_any_congested())
@@ -374,7 +344,6 @@ impl Gate {
     /// The queued calls that a new call of `method` would compete with, and whether the gate
     /// [falls behind](Self::is_congested) for that method. Another method's adaptive limit or
     /// slowness does not count, and neither does slowness that is ten seconds old.
-    #[doc(hidden)]
     pub fn backlog(&self, method: u64) -> (usize, bool) {
         let limits = self.limits.as_ref().filter(|limits| limits.is_any_congested());
         let (queued, is_congested) = match &self.outer {

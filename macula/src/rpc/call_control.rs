@@ -112,7 +112,9 @@ impl CallControl {
     #[inline]
     pub(crate) fn remote(
         budget: DeadlineBudget,
-        (link, id, now): (&Arc<PeerLink>, u64, Instant),
+        link: &Arc<PeerLink>,
+        id: u64,
+        now: Instant,
         origin: Option<Arc<Origin>>,
     ) -> Self {
         Self::with_caller(budget, Some((link, id, now)), origin)
@@ -152,7 +154,6 @@ impl CallControl {
     }
 
     /// The node that has signed the call, if it is from or to a leaf.
-    #[doc(hidden)]
     #[inline]
     pub fn origin(&self) -> Option<&Origin> {
         self.0.origin.as_deref()
@@ -259,7 +260,6 @@ impl CallControl {
 
     /// Tells the caller of a forwarded call whether the node that runs it is unresponsive. Returns
     /// false if the caller is not connected to this node.
-    #[doc(hidden)]
     pub fn report_stall(&self, is_stalled: bool) -> bool {
         let Some((link, (_, id))) = self.link().zip(self.0.caller.as_ref()) else { return false };
         link.lane.push_if_open(&Message::Stalled { id: *id, is_stalled });
@@ -284,7 +284,6 @@ impl CallControl {
     }
 
     /// Cancels a call whose caller still waits, and so needs a reply.
-    #[doc(hidden)]
     pub fn abort(&self) {
         self.0.is_aborted.store(true, Ordering::Release);
         self.cancel();
@@ -329,7 +328,6 @@ impl CallControl {
     }
 
     /// Lowers the time and the number of the extensions that are left to at most these.
-    #[doc(hidden)]
     pub fn limit_extensions(&self, time: Duration, extensions: u32) {
         let budget = &mut self.0.state.lock().budget;
         let (time, extensions) = (budget.room().min(time), budget.extensions().min(extensions));
@@ -337,7 +335,6 @@ impl CallControl {
     }
 
     /// Notes that the call is queued. Several waits count as one, from the start of the first.
-    #[doc(hidden)]
     pub fn begin_wait(&self, since: Instant) {
         let mut state = self.0.state.lock();
         let (_start, end) = state.wait.get_or_insert((since, None));
@@ -345,7 +342,6 @@ impl CallControl {
     }
 
     /// Notes that the call leaves its queue.
-    #[doc(hidden)]
     pub fn end_wait(&self) {
         if let Some((_, end)) = &mut self.0.state.lock().wait {
             *end = Some(Instant::now());
@@ -353,7 +349,6 @@ impl CallControl {
     }
 
     /// When the call was queued, and when it left its queue.
-    #[doc(hidden)]
     pub fn wait(&self) -> Option<(Instant, Option<Instant>)> {
         self.0.state.lock().wait
     }
@@ -361,7 +356,6 @@ impl CallControl {
     /// When the call left its queue or, if it never queued, when the peer's request arrived. This
     /// spares a clock read. `None` while it is queued, and for an in-process call that never
     /// queued.
-    #[doc(hidden)]
     #[inline]
     pub fn started_at(&self) -> Option<Instant> {
         self.wait().map_or(self.0.arrived_at, |(_, end)| end)
@@ -424,7 +418,6 @@ impl CallControl {
     }
 
     /// Creates a buffer for [`reply_items`](Self::reply_items) that knows the caller's limit.
-    #[doc(hidden)]
     pub fn new_reply_buffer(&self) -> ItemBuffer {
         self.link().map(|link| link.items.new_buffer()).unwrap_or_default()
     }
@@ -495,7 +488,6 @@ impl CallControl {
         self.0.state.lock().reply_headers.abandon_body();
     }
 
-    #[doc(hidden)]
     pub fn clear_reply_headers(&self) {
         self.0.state.lock().reply_headers.clear();
     }

@@ -108,7 +108,8 @@ impl Channel {
     /// Takes ownership of a link and spawns its reader and writer tasks, which exit when the link
     /// closes.
     pub(crate) fn start(
-        (link, stream): (Arc<PeerLink>, LaneStream),
+        link: Arc<PeerLink>,
+        stream: LaneStream,
         server: Arc<RpcServer>,
         control: Box<dyn ControlMessageHandler>,
     ) -> Arc<Self> {

@@ -39,20 +39,16 @@ pub use crate::wire::headers::{
 };
 pub use crate::wire_keys::{REASON_HEADER, STREAM_LIMIT_HEADER};
 pub use call_control::{CallControl, StopReason};
-#[doc(hidden)]
 pub use channel::CompletedCall;
-#[doc(hidden)]
 pub use completion_queue::{CompletionQueue, QueuedRequest, RequestTemplate};
 pub use logic::call_counters::{CallCounts, is_nearly_expired};
 pub use logic::call_terms::{DeadlineBudget, NotExtended};
-#[doc(hidden)]
 pub use request_progress::Progress;
 pub use request_progress::{DeadlineExtension, SentFlag};
 pub use response_future::ResponseFuture;
 pub(crate) use response_future::{VectoredRequest, error_response};
 pub use rpc_error::{Executed, Phase, RpcError};
-pub use server::polls::threads::{run_blocking, run_blocking_method};
-#[doc(hidden)]
+pub use server::polls::threads::run_blocking_method;
 pub use service::NO_CRASH;
 pub use service::{
     Answer, Caller, Handled, Handler, HandlerError, HandlerFuture, Incoming, LEAF_DENIAL, Method,

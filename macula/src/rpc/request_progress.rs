@@ -12,7 +12,6 @@ use super::CallControl;
 use super::channel::Channel;
 
 /// What a caller knows of a request that has no reply yet.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Progress {
     /// The request waits for a connection, or for capacity on it.

@@ -130,15 +130,8 @@ impl ResponseFuture {
         matches!(self.0, ResponseStage::Waiting(_))
     }
 
-    /// Whether the request [has been sent](Self::is_sent) and the node is responsive. While a node
-    /// is unresponsive, the tasks of its calls are woken once per second.
-    pub fn is_node_answering(&self) -> bool {
-        matches!(&self.0, ResponseStage::Waiting(sent) if !sent.channel.is_unresponsive())
-    }
-
     /// The progress of the request until its reply. The task is woken when the request stalls, but
     /// not when its connection recovers.
-    #[doc(hidden)]
     #[inline]
     pub fn progress(&self) -> Progress {
         match &self.0 {

@@ -294,7 +294,9 @@ impl Channel {
         let deadline = *now + remaining.min(MAX_TIME_LEFT);
         let control = CallControl::remote(
             DeadlineBudget::new(deadline, extension_budget, extensions),
-            (&self.link, id, *now),
+            &self.link,
+            id,
+            *now,
             origin,
         );
         let caller = Caller { node: caller };

@@ -203,7 +203,6 @@ impl Method {
 
     /// Sets whether a handler that has started keeps running if its caller leaves, until its deadline
     /// or until the node stops.
-    #[doc(hidden)]
     pub fn run_to_completion(mut self, on: bool) -> Self {
         self.runs_to_completion = on;
         self
@@ -232,12 +231,10 @@ impl std::fmt::Debug for Handled {
 
 /// The value of [`REASON_HEADER`](super::REASON_HEADER) for a call that was lost with its
 /// connection, directly or behind a proxy, although its node has not crashed.
-#[doc(hidden)]
 pub const NO_CRASH: &str = "no crash";
 
 /// The reason with which a leaf is denied a service that is not
 /// [open to leaves](Handler::is_open_to_leaves).
-#[doc(hidden)]
 pub const LEAF_DENIAL: &[u8] = b"not open to leaves";
 
 /// Runs the calls of one service.
@@ -263,7 +260,6 @@ pub trait Handler: Send + Sync + 'static {
     }
 
     /// Like [`start`](Self::start), but a pending call need not be polled until `waker` is woken.
-    #[doc(hidden)]
     fn start_with_waker(&self, call: Incoming, key: [u8; 8], waker: &Waker) -> Handled {
         let handled = self.start(call, key);
         if let Handled::Running(_) = handled {
@@ -274,14 +270,12 @@ pub trait Handler: Send + Sync + 'static {
 
     /// Whether the handler must see calls in their order of arrival. If so, a call that needs a
     /// task of its own is first passed to [`prepare`](Self::prepare).
-    #[doc(hidden)]
     fn keeps_order(&self) -> bool {
         false
     }
 
     /// Like [`start`](Self::start), but must not poll the call, which may block. Called on the
     /// network reader task.
-    #[doc(hidden)]
     fn prepare(&self, call: Incoming, key: [u8; 8]) -> Handled {
         let _ = key;
         Handled::Running(self.handle(call))
@@ -329,20 +323,17 @@ pub trait Handler: Send + Sync + 'static {
     ///
     /// A changed count must be [published](crate::Mesh::publish_replica_counts). Must not block or
     /// panic.
-    #[doc(hidden)]
     fn replicas(&self) -> Option<u16> {
         None
     }
 
     /// The tag of the group to which the node's replica counts apply. Must not change, block or
     /// panic.
-    #[doc(hidden)]
     fn replica_group(&self) -> Option<&str> {
         None
     }
 
     /// The phase of a service that resynchronizes. Must not block or panic.
-    #[doc(hidden)]
     fn resync_phase(&self) -> Option<crate::directory::standing::ResyncPhase> {
         None
     }

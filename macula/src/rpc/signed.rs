@@ -154,7 +154,8 @@ impl CallVerifier {
 
         let certified = certificate.as_ref().map(|certificate| &certificate.id);
         let origin = Origin {
-            is_leaf: claims.is_leaf || certificate.as_ref().is_some_and(|certificate| certificate.is_leaf()),
+            is_leaf: claims.is_leaf
+                || certificate.as_ref().is_some_and(|certificate| certificate.is_leaf()),
             name: certified
                 .filter(|id| !id.covers(claims.name))
                 .map_or(claims.name, |id| &id.name)
@@ -174,8 +175,9 @@ impl CallVerifier {
     ) -> Result<Arc<Certificate>, CertificateError> {
         let policy = trust.policy.load();
         let source = (blake3::hash(claims.credential), policy.version);
-        let current =
-            |cached: &CachedCertificate| (cached.source == source).then(|| cached.certificate.clone());
+        let current = |cached: &CachedCertificate| {
+            (cached.source == source).then(|| cached.certificate.clone())
+        };
         let cached = self.certificates.lock().get(&claims.caller).and_then(current);
         let certificate = match cached {
             Some(certificate) => certificate,

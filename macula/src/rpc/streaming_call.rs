@@ -108,8 +108,9 @@ async fn register_streaming(
 /// Sends the request, and waits until the handler replies or starts streaming.
 async fn send(
     call: &mut SentRequest,
-    (message, tail): VectoredMessage,
+    vectored: VectoredMessage,
 ) -> (Response, Option<Box<ItemReader>>) {
+    let (message, tail) = vectored;
     let link = Arc::clone(&call.channel.link);
 
     // `register` sets `may_have_arrived` in advance if it has reserved space on the lane, the
@@ -221,7 +222,6 @@ impl CallInput {
     }
 
     /// Whether the call has neither completed nor failed.
-    #[doc(hidden)]
     pub fn is_pending(&self) -> bool {
         self.channel.calls().peek(self.call).is_some()
     }

@@ -47,7 +47,7 @@ async fn hidden_node_sees_and_calls_all_members_and_none_learns_of_it() {
     }
     tokio::time::sleep(GOSSIP_TIME).await;
     for (member, events) in [&first, &second].into_iter().zip(&mut events) {
-        assert_eq!(hidden.fact(&member.id()).unwrap().0, "busy");
+        assert_eq!(hidden.facts([member.id()]).remove(0).unwrap().0, "busy");
         assert_eq!(member.view().nodes().len(), 2);
         assert_eq!(member.record(&hidden.id()), None);
         assert_matches!(events.try_recv(), Err(TryRecvError::Empty));

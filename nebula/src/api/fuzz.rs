@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-pub use macula::__fuzz::Target;
+pub use macula::fuzz::Target;
 use nebula_codec::Format;
 use nebula_codec::text::{MAX_TEXT, text_of};
 

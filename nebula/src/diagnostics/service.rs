@@ -152,7 +152,7 @@ pub(super) fn report(node: &Node) -> NodeReport {
     let (window, methods) = served_calls(node);
     let (outgoing_window, outgoing) = outgoing_calls(node);
     let refused_calls = node.mesh().refused_calls().into_iter().filter(|(_, count)| *count > 0);
-    let refused_peers = node.mesh().refusals_with_causes().into_iter().rev();
+    let refused_peers = node.mesh().refusals().into_iter().rev();
 
     // Membership changes are reported by `cluster_history` instead.
     let mut incidents = node.mesh().incidents();
@@ -173,10 +173,10 @@ pub(super) fn report(node: &Node) -> NodeReport {
             .collect_map(),
         failed_calls: node.work().calls.failed_calls(),
         refused_peers: refused_peers
-            .map(|(refused, cause)| RefusedPeer {
+            .map(|refused| RefusedPeer {
                 addr: refused.addr.to_string(),
                 reason: refused.reason,
-                cause,
+                cause: refused.cause,
             })
             .collect(),
         contract_conflicts: node

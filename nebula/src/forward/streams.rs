@@ -36,7 +36,8 @@ impl ForwardedAttempt<'_> {
     pub(super) async fn run_with_streams(&self, request: Request) -> Result<Answer, RpcError> {
         let (sender, input) = oneshot::channel();
         let start = Box::new(move |input: CallInput| drop(sender.send(input)));
-        let mut response_future = self.call.mesh().open_to(self.target.node, request, Some(start));
+        let mut response_future =
+            self.call.mesh().open_vectored(self.target.node, request, Vec::new(), Some(start));
         // Items in either direction keep the stream open during a shutdown.
         let has_progressed = AtomicBool::new(false);
         let upload = async {

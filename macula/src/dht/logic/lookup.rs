@@ -84,8 +84,9 @@ impl<'a> Lookup<'a> {
     }
 
     pub(crate) fn finish(mut self) -> Outcome {
-        let strangers =
-            self.records.extract_if(.., |publisher, _| self.placement.incarnation(publisher).is_none());
+        let strangers = self
+            .records
+            .extract_if(.., |publisher, _| self.placement.incarnation(publisher).is_none());
         let stranger =
             strangers.last().map(|(node, _)| (node, "node is joining or leaving".into()));
         let uncovered = self.uncovered.into_iter().flatten().next().map(|node| {

@@ -110,7 +110,9 @@ impl Publisher {
             let old = earlier.owners(key).filter(|node| placement.retains(&earlier, node));
             let old = Vec::from_iter(old);
             let new = Vec::from_iter(placement.owners(key));
-            for node in old.iter().chain(&new).filter(|owner| old.contains(owner) != new.contains(owner)) {
+            for node in
+                old.iter().chain(&new).filter(|owner| old.contains(owner) != new.contains(owner))
+            {
                 if let Some(peer) = self.peers.get_mut(node) {
                     peer.dirty.insert(key.clone());
                 }

@@ -69,7 +69,8 @@ impl Store {
         let mut expired = Vec::new();
         let mut is_truncated = false;
         for (node, value) in self.records.get(key).into_iter().flatten() {
-            let age = self.sessions.get(node).map_or(Duration::MAX, |session| now - session.renewed_at);
+            let age =
+                self.sessions.get(node).map_or(Duration::MAX, |session| now - session.renewed_at);
             let ttl = value.ttl.saturating_sub(age);
             if ttl.is_zero() {
                 expired.push(*node);
@@ -81,7 +82,9 @@ impl Store {
         }
         // Expiry does not prove absence, because only the renewals may have been lost.
         let covered = self.sessions.iter().filter(|(node, session)| {
-            session.complete_for == Some(epoch) && now - session.renewed_at < LEASE && !expired.contains(node)
+            session.complete_for == Some(epoch)
+                && now - session.renewed_at < LEASE
+                && !expired.contains(node)
         });
         let covers_all = epoch == self.placement.epoch()
             && covered.clone().count() == self.placement.ids().len();

@@ -73,8 +73,8 @@ impl Attachment {
             // A later check must agree, so that a short stall of the hub starts no reconnect storm.
             unresponsive_since =
                 channel.is_unresponsive().then(|| unresponsive_since.unwrap_or(now));
-            let is_unresponsive =
-                is_overdue || unresponsive_since.is_some_and(|since| now - since > CHECK_INTERVAL / 2);
+            let is_unresponsive = is_overdue
+                || unresponsive_since.is_some_and(|since| now - since > CHECK_INTERVAL / 2);
             self.change_if_current(&channel, |state| {
                 std::mem::replace(&mut state.is_unresponsive, is_unresponsive) != is_unresponsive
             });

@@ -37,8 +37,6 @@ pub(crate) struct JoinStatus {
     is_provisional: AtomicBool,
     /// A peer has introduced itself as a member of a confirmed cluster.
     has_met_confirmed_peer: AtomicBool,
-    /// A seed or a local node has answered, but authentication failed.
-    was_rejected: AtomicBool,
     /// True once a peer has sent its member table.
     member_table_received: watch::Sender<bool>,
 }
@@ -58,7 +56,6 @@ impl JoinStatus {
             stage_view_version: AtomicU64::default(),
             is_provisional: AtomicBool::default(),
             has_met_confirmed_peer: AtomicBool::default(),
-            was_rejected: AtomicBool::default(),
             member_table_received: watch::Sender::default(),
         })
     }
@@ -106,14 +103,6 @@ impl JoinStatus {
 
     pub(crate) fn has_met_confirmed_peer(&self) -> bool {
         self.has_met_confirmed_peer.load(Ordering::Acquire)
-    }
-
-    pub(crate) fn was_rejected(&self) -> bool {
-        self.was_rejected.load(Ordering::Acquire)
-    }
-
-    pub(crate) fn note_rejection(&self) {
-        self.was_rejected.store(true, Ordering::Release);
     }
 
     /// Records what a peer has said about itself in a handshake.

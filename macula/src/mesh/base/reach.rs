@@ -70,21 +70,6 @@ impl Default for RelayLimits {
     }
 }
 
-/// The network path from a node to a peer.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-#[non_exhaustive]
-pub enum PeerPath {
-    /// Packets go to this address.
-    Direct(SocketAddr),
-    /// Packets go through this relay, which cannot read them. `None` if the relay has just
-    /// disappeared.
-    Relayed(Option<NodeId>),
-    /// Packets go over a TCP connection to this address, which may be a proxy. One of the two nodes
-    /// is a [relay](crate::Settings::relay_tcp) or has the
-    /// [TCP fallback](crate::Settings::tcp_fallback), and UDP is blocked between them.
-    Tcp(SocketAddr),
-}
-
 /// A node's relays, and its own addresses as far as it knows them.
 pub(crate) struct Reachability {
     local: Arc<LocalNode>,

@@ -72,24 +72,9 @@ impl Mesh {
 
     /// Returns the peers rejected in the last five minutes: at most 64, oldest first.
     pub fn refusals(&self) -> Vec<Refusal> {
-        self.refusals_with_causes().into_iter().map(|(refusal, _)| refusal).collect()
-    }
-
-    /// Like [`refusals`](Self::refusals), with the typed cause of each rejection.
-    ///
-    /// ```
-    /// # fn example(mesh: &macula::Mesh) {
-    /// for (refusal, cause) in mesh.refusals_with_causes() {
-    ///     if cause == macula::IncidentCause::CertificateExpired {
-    ///         println!("renew the certificate of {}", refusal.addr);
-    ///     }
-    /// }
-    /// # }
-    /// ```
-    pub fn refusals_with_causes(&self) -> Vec<(Refusal, IncidentCause)> {
         let refusals = self.0.core.reporter.refusals.lock();
-        let recent = refusals.iter().filter(|(at, ..)| at.elapsed() < REJECTION_RETENTION);
-        recent.map(|(_, refusal, cause)| (refusal.clone(), *cause)).collect()
+        let recent = refusals.iter().filter(|(at, _)| at.elapsed() < REJECTION_RETENTION);
+        recent.map(|(_, refusal)| refusal.clone()).collect()
     }
 }
 
@@ -97,7 +82,7 @@ impl Mesh {
 pub(crate) struct Reporter {
     local: Arc<LocalNode>,
     cluster: Arc<Cluster>,
-    refusals: Mutex<VecDeque<(Instant, Refusal, IncidentCause)>>,
+    refusals: Mutex<VecDeque<(Instant, Refusal)>>,
     incidents: Mutex<IncidentLog>,
     duplicate_key: Mutex<DuplicateKeyDetector>,
     /// Rate-limits log lines about peers.
@@ -210,7 +195,7 @@ impl Reporter {
         if refusals.len() == MAX_REJECTIONS {
             refusals.pop_front();
         }
-        refusals.push_back((Instant::now(), Refusal { addr, reason }, cause));
+        refusals.push_back((Instant::now(), Refusal { addr, reason, cause }));
     }
 
     /// Returns the IP address, or the node's name if the address is only a placeholder for a node.

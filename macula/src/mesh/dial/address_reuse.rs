@@ -28,8 +28,9 @@ const ANNOUNCEMENT_TIMEOUT: Duration = Duration::from_millis(250);
 impl Dialler {
     /// Checks the connected peers that have the address of a new member.
     pub(crate) fn check_predecessors(self: &Arc<Self>, member: &Member) {
-        let has_addr =
-            |channel: &&Arc<Channel>| channel.link.peer.addr == member.addr && channel.link.peer.id != member.id;
+        let has_addr = |channel: &&Arc<Channel>| {
+            channel.link.peer.addr == member.addr && channel.link.peer.id != member.id
+        };
         let channels = Vec::from_iter(self.connections.pool().channels().filter(has_addr).cloned());
         for channel in channels {
             let link = &channel.link;
@@ -103,7 +104,13 @@ impl Dialler {
         if NodeIdPrefix::from_addr(&addr).is_some() {
             return error.to_string();
         }
-        match self.cluster.view().nodes().iter().find(|other| other.addr == addr && other.id != node) {
+        match self
+            .cluster
+            .view()
+            .nodes()
+            .iter()
+            .find(|other| other.addr == addr && other.id != node)
+        {
             Some(other) => format!(
                 "{error} (the node advertises {addr}, and so does {}; unless one has replaced the \
                  other, set `advertise` on both)",

@@ -53,7 +53,7 @@ impl Dialler {
         let direct_failed = CancellationToken::new();
         let targets = self.tcp_targets(&node, addr);
         if !targets.is_empty() {
-            return match self.dial_udp_or_tcp((addr, direct), &targets, expected).await {
+            return match self.dial_udp_or_tcp(addr, direct, &targets, expected).await {
                 // This network may block that relay's TCP port, but not another relay's.
                 Err(error) if self.has_relays(&node) => {
                     direct_failed.cancel();

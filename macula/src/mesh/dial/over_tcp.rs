@@ -127,7 +127,8 @@ impl Dialler {
     /// The slower handshake is completed in the background, since the peer may already prefer that connection.
     pub(crate) async fn dial_udp_or_tcp(
         self: &Arc<Self>,
-        (addr, mut udp): (SocketAddr, BoxFuture<'static, DialResult>),
+        addr: SocketAddr,
+        mut udp: BoxFuture<'static, DialResult>,
         targets: &[TunnelTarget],
         expected: Option<NodeId>,
     ) -> DialResult {

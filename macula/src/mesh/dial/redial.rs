@@ -99,7 +99,7 @@ impl Dialler {
         }
         let this = Arc::clone(self);
         let udp = async move { this.connect_to(addr, Some(peer)).await }.boxed();
-        self.dial_udp_or_tcp((addr, udp), &self.tcp_targets(&peer, addr), Some(peer)).await
+        self.dial_udp_or_tcp(addr, udp, &self.tcp_targets(&peer, addr), Some(peer)).await
     }
 
     /// Returns the peer's channel if it is unresponsive, and a dial of `addr` would take the same

@@ -34,7 +34,6 @@ impl Mesh {
     /// # Errors
     ///
     /// Returns the bytes if they exceed the limit.
-    #[doc(hidden)]
     pub fn broadcast_fact(&self, fact: Bytes) -> Result<(), Bytes> {
         let batch = {
             let mut state = self.0.core.cluster.state();
@@ -46,7 +45,6 @@ impl Mesh {
     }
 
     /// Broadcasts the [gossiped fact](Self::share_fact) once, for a change that should not wait.
-    #[doc(hidden)]
     pub fn broadcast_shared_fact(&self) {
         let mut batch = next_batch(self.0.core.cluster.state().load_reports());
         batch.retain(|entry| entry.node == self.id());
@@ -54,7 +52,6 @@ impl Mesh {
     }
 
     /// Returns the latest [broadcast facts](Self::broadcast_fact) of these nodes, with their ages.
-    #[doc(hidden)]
     pub fn broadcast_facts(
         &self,
         nodes: impl IntoIterator<Item = NodeId>,
@@ -72,7 +69,6 @@ impl Mesh {
     /// # Errors
     ///
     /// Returns the bytes if they exceed the limit of a broadcast.
-    #[doc(hidden)]
     pub fn export_facts(&self, broadcast: Option<Bytes>) -> Result<[Vec<u8>; 2], Bytes> {
         let mut state = self.0.core.cluster.state();
         let now = Instant::now().into_std();
@@ -84,7 +80,6 @@ impl Mesh {
     }
 
     /// Merges what a peer has [exported](Self::export_facts), as if it had arrived in datagrams.
-    #[doc(hidden)]
     pub fn import_facts(&self, [gossiped, broadcast]: &[Vec<u8>; 2]) {
         self.0.directory.on_load_reports(gossiped);
         self.0.directory.on_broadcast(broadcast);

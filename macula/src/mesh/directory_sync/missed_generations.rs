@@ -26,7 +26,9 @@ impl DirectorySync {
     }
 
     fn is_member_outdated(&self, record: &NodeRecord) -> bool {
-        self.cluster.member(&record.node).is_some_and(|member| member.generation < record.incarnation)
+        self.cluster
+            .member(&record.node)
+            .is_some_and(|member| member.generation < record.incarnation)
     }
 }
 

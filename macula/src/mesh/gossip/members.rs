@@ -98,19 +98,7 @@ impl MemberTracker {
                     self.reporter.log_up(member.id);
                 }
             }
-            MembershipOutput::Down(member) => {
-                if !self.cluster.remove_member(&member) {
-                    return;
-                }
-                // A node that hears from no peer may itself be at fault.
-                let is_alone = self.connections.channels().iter().all(|channel| channel.is_unresponsive());
-                let channels = self.connections.pool().forget(&member);
-                channels.iter().filter(|_| is_alone).for_each(|channel| channel.rule_out_crash());
-                channels
-                    .into_iter()
-                    .for_each(|channel| self.connections.close_after_replies(channel));
-                self.reporter.log_down(member.id);
-            }
+            MembershipOutput::Down(member) => self.on_down(member),
             // A node in a partial mesh redials only its neighbours.
             MembershipOutput::Redial(_) if self.local.is_partial => {}
             MembershipOutput::Redial(member) => {
@@ -124,31 +112,7 @@ impl MemberTracker {
                         .discard("only success is news");
                 });
             }
-            MembershipOutput::Renewed(me) => {
-                // If this node has raised its generation itself, its record already has it.
-                let is_raised =
-                    self.cluster.state().local_record().record().incarnation >= me.generation;
-                let was_declared_dead = !is_raised && self.local.me().addr == me.addr;
-                self.was_declared_dead.fetch_or(was_declared_dead, Ordering::Relaxed);
-                if was_declared_dead
-                    && let Some(suppressed) =
-                        self.reporter.may_log(LogTopic::Renewed, LogSubject::ThisNode)
-                {
-                    let generation = me.generation;
-                    tracing::warn!(
-                        target: "macula::mesh::connections",
-                        generation,
-                        left_out = suppressed,
-                        "declared dead by other nodes; rejoined"
-                    );
-                }
-                self.local.identity.set(me);
-                // The signed record proves the new generation to other nodes.
-                self.publisher.update_record(|record| {
-                    record.incarnation = record.incarnation.max(me.generation);
-                    record.addrs = self.reach.addrs(&me);
-                });
-            }
+            MembershipOutput::Renewed(me) => self.on_renewed(me),
             MembershipOutput::Verify { claimed, known_generation, ping, from } => {
                 let this = self.clone();
                 self.local.tasks.spawn(async move {
@@ -175,6 +139,46 @@ impl MemberTracker {
             }
             MembershipOutput::Idle => self.cluster.publish(),
         }
+    }
+
+    fn on_down(&self, member: Member) {
+        if !self.cluster.remove_member(&member) {
+            return;
+        }
+
+        // A node that hears from no peer may itself be at fault.
+        let is_alone = self.connections.channels().iter().all(|channel| channel.is_unresponsive());
+        let channels = self.connections.pool().forget(&member);
+        channels.iter().filter(|_| is_alone).for_each(|channel| channel.rule_out_crash());
+        channels.into_iter().for_each(|channel| self.connections.close_after_replies(channel));
+
+        self.reporter.log_down(member.id);
+    }
+
+    /// Adopts a new generation or address of this node.
+    fn on_renewed(&self, me: Member) {
+        // If this node has raised its generation itself, its record already has it.
+        let is_raised = self.cluster.state().local_record().record().incarnation >= me.generation;
+        let was_declared_dead = !is_raised && self.local.me().addr == me.addr;
+        self.was_declared_dead.fetch_or(was_declared_dead, Ordering::Relaxed);
+        if was_declared_dead
+            && let Some(suppressed) = self.reporter.may_log(LogTopic::Renewed, LogSubject::ThisNode)
+        {
+            let generation = me.generation;
+            tracing::warn!(
+                target: "macula::mesh::connections",
+                generation,
+                left_out = suppressed,
+                "declared dead by other nodes; rejoined"
+            );
+        }
+
+        self.local.identity.set(me);
+        // The signed record proves the new generation to other nodes.
+        self.publisher.update_record(|record| {
+            record.incarnation = record.incarnation.max(me.generation);
+            record.addrs = self.reach.addrs(&me);
+        });
     }
 
     /// Removes a node from the view. The contact lists it again if it is alive.

@@ -107,8 +107,9 @@ impl PartialMesh {
                 self.redial_outgoing();
             }
             let members = Vec::from_iter(self.cluster.state().members().values().copied());
-            let members =
-                Vec::from_iter(members.into_iter().map(|member| (member, self.connection_state(&member))));
+            let members = Vec::from_iter(
+                members.into_iter().map(|member| (member, self.connection_state(&member))),
+            );
             let has_left = |node: &NodeId| {
                 let state = self.cluster.state();
                 state

@@ -59,10 +59,9 @@ impl Mesh {
 
     /// Runs anti-entropy with the connected peers now. Afterwards the view contains the record of
     /// each node that has finished a [refresh](Self::refresh). A node is dialled only if its join
-    /// is still spreading, and it may have a service whose name `is_wanted`. Not a stable API.
+    /// is still spreading, and it may have a service whose name `is_wanted`.
     ///
     /// This method is cancel safe.
-    #[doc(hidden)]
     pub async fn sync_directory(&self, deadline: Instant, is_wanted: fn(&str) -> bool) {
         timeout_at(deadline, self.0.refresher.sync_boxed(is_wanted))
             .await

@@ -180,7 +180,7 @@ impl SeedDialler {
                 let udp = Arc::clone(self).dial_seed(addr, Arc::clone(&found_new_member)).boxed();
                 let targets = self.dialler.seed_targets(seed.name(), Some(addr), addr.port());
                 dials.push(async move {
-                    (addr, self.dialler.dial_udp_or_tcp((addr, udp), &targets, None).await)
+                    (addr, self.dialler.dial_udp_or_tcp(addr, udp, &targets, None).await)
                 });
             }
             let (addr, outcome) = tokio::select! {
@@ -292,8 +292,13 @@ impl SeedDialler {
     /// only path into the cluster, and may have restarted with a new key, so waiting until the
     /// member is declared dead would stall all calls.
     fn needs_redial(&self, member: &NodeId) -> bool {
-        let is_relay =
-            || self.cluster.state().replica().get(member).is_some_and(|signed| signed.record().is_relay());
+        let is_relay = || {
+            self.cluster
+                .state()
+                .replica()
+                .get(member)
+                .is_some_and(|signed| signed.record().is_relay())
+        };
         if self.local.is_partial {
             self.connections.channel(member).is_none_or(|channel| channel.is_unresponsive())
         } else {
@@ -315,7 +320,8 @@ impl SeedDialler {
 
     /// Removes the unresponsive members at the address at which `successor` has just answered.
     async fn remove_predecessors(self: &Arc<Self>, successor: Member) {
-        let is_replaced = |member: &&Member| member.addr == successor.addr && member.id != successor.id;
+        let is_replaced =
+            |member: &&Member| member.addr == successor.addr && member.id != successor.id;
         let replaced =
             Vec::from_iter(self.cluster.state().members().values().filter(is_replaced).copied());
         // Relays behind one load balancer may advertise the same address, and both respond.

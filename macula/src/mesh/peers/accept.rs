@@ -88,9 +88,8 @@ impl Acceptor {
                 };
                 let reason = match admitted.unwrap_or(Err(timed_out)) {
                     Ok((connection, admitted)) if is_hidden_peer => {
-                        return this
-                            .hidden_peers
-                            .serve_hidden_node(this.supervisor.link(connection, admitted, false));
+                        let (link, stream) = this.supervisor.link(connection, admitted, false);
+                        return this.hidden_peers.serve_hidden_node(link, stream);
                     }
                     Ok((connection, admitted)) => {
                         return drop(

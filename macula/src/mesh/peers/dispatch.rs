@@ -73,13 +73,13 @@ impl Dispatcher {
         let peer = admitted.introduction.member;
         let joining = admitted.introduction.optional.is_joining;
         let requested_members = admitted.requested_members;
-        let link = self.supervisor.link(connection, admitted, dialled);
+        let (link, stream) = self.supervisor.link(connection, admitted, dialled);
         if self.local.is_hidden() {
-            return self.follower.open_member_channel(link);
+            return self.follower.open_member_channel(link, stream);
         }
         // This node requested the member table of the peer.
         let messages = PeerMessageHandler::new(self.clone(), requested_members);
-        let channel = Channel::start(link, self.local.server.clone(), Box::new(messages));
+        let channel = Channel::start(link, stream, self.local.server.clone(), Box::new(messages));
         if channel.link.is_relayed {
             self.dialler.seek_direct_path(&channel);
         }

@@ -19,7 +19,7 @@ pub(crate) trait FleetHook: Any + Send + Sync {
     fn detach(&self, channel: &Arc<Channel>);
 
     /// On a leaf: sets up a dialled connection.
-    fn open_dialled(&self, link: (Arc<PeerLink>, LaneStream)) -> Arc<Channel>;
+    fn open_dialled(&self, link: Arc<PeerLink>, stream: LaneStream) -> Arc<Channel>;
 
     /// On a leaf: its current hub.
     fn hub(&self) -> Option<NodeId>;

@@ -89,10 +89,11 @@ impl ClusterFollower {
     /// Sets up a connection that this hidden node has dialled.
     pub(crate) fn open_member_channel(
         self: &Arc<Self>,
-        link: (Arc<PeerLink>, LaneStream),
+        link: Arc<PeerLink>,
+        stream: LaneStream,
     ) -> Arc<Channel> {
         let messages = MemberMessageHandler { follower: Arc::clone(self) };
-        let channel = Channel::start(link, self.local.server.clone(), Box::new(messages));
+        let channel = Channel::start(link, stream, self.local.server.clone(), Box::new(messages));
         self.supervisor.pool_channel(&channel);
 
         // The pool may have kept another connection to the same member.

@@ -78,22 +78,22 @@ impl HiddenPeers {
     }
 
     /// Serves the connection of a hidden node, if a permit is available.
-    pub(crate) fn serve_hidden_node(self: &Arc<Self>, link: (Arc<PeerLink>, LaneStream)) {
-        let (permits, kind) = if link.0.is_leaf {
+    pub(crate) fn serve_hidden_node(self: &Arc<Self>, link: Arc<PeerLink>, stream: LaneStream) {
+        let (permits, kind) = if link.is_leaf {
             (&self.leaf_permits, "leaves")
         } else {
             (&self.hidden_permits, "hidden nodes")
         };
         let Ok(permit) = Arc::clone(permits).try_acquire_owned() else {
             self.reporter
-                .reject_at_limit(link.0.remote_addr(), format!("too many {kind} are connected"));
-            self.supervisor.unlink(&link.0);
-            return link.0.close();
+                .reject_at_limit(link.remote_addr(), format!("too many {kind} are connected"));
+            self.supervisor.unlink(&link);
+            return link.close();
         };
         // A peer that is admitted by its secret may prove a certificate later.
         if self.local.trust.policy.load().certs.is_some() {
             let mut links = self.links.lock();
-            links.entry(link.0.peer.id).or_default().push(Arc::downgrade(&link.0));
+            links.entry(link.peer.id).or_default().push(Arc::downgrade(&link));
         }
         let handler = HiddenPeerHandler {
             hidden_peers: Arc::clone(self),
@@ -101,14 +101,15 @@ impl HiddenPeers {
             has_asked_to_attach: false.into(),
             permit: Mutex::new(Some(permit)),
         };
-        let channel = Channel::start(link, self.local.server.clone(), Box::new(handler));
+        let channel = Channel::start(link, stream, self.local.server.clone(), Box::new(handler));
         tracing::debug!(
             target: "macula::mesh::hidden",
             peer = %channel.link.peer.id,
             "hidden node connected"
         );
-        let is_same_peer =
-            |other: &&Arc<Channel>| other.link.has_hidden_node && other.link.peer.id == channel.link.peer.id;
+        let is_same_peer = |other: &&Arc<Channel>| {
+            other.link.has_hidden_node && other.link.peer.id == channel.link.peer.id
+        };
         let previous = self.connections.pool().all().filter(is_same_peer).last().cloned();
         if let Some(previous) = previous {
             let successor = channel.clone();

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
-use crate::identity::NodeId;
 use crate::incidents::IncidentKind;
 use crate::mesh::Mesh;
 use crate::mesh::base::Core;
@@ -26,21 +25,6 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const OFFER_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Mesh {
-    /// Returns what currently carries the calls to and from a peer, or `None` without a connection.
-    ///
-    /// ```
-    /// # fn example(mesh: &macula::Mesh) {
-    /// for node in mesh.view().nodes() {
-    ///     if let Some(transport) = mesh.transport(&node.id) {
-    ///         println!("{}: {transport}", node.id);
-    ///     }
-    /// }
-    /// # }
-    /// ```
-    pub fn transport(&self, node: &NodeId) -> Option<Transport> {
-        Some(self.0.core.connections.channel(node)?.link.socket.transport())
-    }
-
     /// Returns the number of [connections](Self::connections) whose calls use this transport.
     pub fn connections_on(&self, transport: Transport) -> usize {
         let (channels, attached) = {
@@ -49,7 +33,8 @@ impl Mesh {
         };
         // Leaves get no sockets, which spares a hub from visiting them.
         let attached = if transport == Transport::Quic { attached } else { 0 };
-        attached + channels.iter().filter(|channel| channel.link.socket.transport() == transport).count()
+        attached
+            + channels.iter().filter(|channel| channel.link.socket.transport() == transport).count()
     }
 }
 

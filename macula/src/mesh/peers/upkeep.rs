@@ -68,19 +68,20 @@ impl ConnectionSupervisor {
         admitted: AdmittedPeer,
         dialled: bool,
     ) -> (Arc<PeerLink>, LaneStream) {
-        let link = PeerLink::new(connection, admitted, dialled, self.local.endpoint.is_udp);
+        let (link, stream) =
+            PeerLink::new(connection, admitted, dialled, self.local.endpoint.is_udp);
         if let Some(socket) = &self.local.endpoint.relays
-            && !link.0.is_relayed
+            && !link.is_relayed
         {
             // Lock order: this locks the connection, whose packet processing locks the table.
-            let addr = link.0.peer_addr();
-            socket.table.lock().add_link(link.0.token, NodeIdPrefix::new(&link.0.peer.id), addr);
+            let addr = link.peer_addr();
+            socket.table.lock().add_link(link.token, NodeIdPrefix::new(&link.peer.id), addr);
         }
-        if let Some(socket) = self.local.endpoint.tunnels.as_ref().filter(|_| link.0.is_tunnelled) {
-            socket.admit(link.0.remote_addr());
+        if let Some(socket) = self.local.endpoint.tunnels.as_ref().filter(|_| link.is_tunnelled) {
+            socket.admit(link.remote_addr());
         }
-        self.enforcer.send_trust_changes(&self.local.trust.policy.load(), &link.0, false);
-        link
+        self.enforcer.send_trust_changes(&self.local.trust.policy.load(), &link, false);
+        (link, stream)
     }
 
     /// Unregisters a closed link from the sockets.
@@ -217,7 +218,10 @@ impl ConnectionSupervisor {
         }
         if has_recovered_peer {
             // If the fault was this node's, the others recover now instead of after QUIC's backoff.
-            channels.iter().filter(|channel| channel.is_unresponsive()).for_each(|channel| channel.ping());
+            channels
+                .iter()
+                .filter(|channel| channel.is_unresponsive())
+                .for_each(|channel| channel.ping());
         }
         if has_lost_peer {
             // Other peers may share the failure domain: a machine, a switch or a deployment.

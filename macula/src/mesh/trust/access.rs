@@ -22,7 +22,6 @@ impl Mesh {
     /// # Errors
     ///
     /// The policy has the mode `deny`, and does not grant the permission.
-    #[doc(hidden)]
     pub fn authorize(&self, node: NodeId, permission: Permission<'_>) -> Result<(), Denial> {
         let Some(denial) = self.check_rules(node, permission) else { return Ok(()) };
         self.0.core.local.trust.audit.record(&denial);
@@ -30,19 +29,16 @@ impl Mesh {
     }
 
     /// Returns the error of [`authorize`](Self::authorize) without auditing it.
-    #[doc(hidden)]
     pub fn denial(&self, node: NodeId, permission: Permission<'_>) -> Option<Denial> {
         self.check_rules(node, permission).filter(|denial| denial.is_enforced)
     }
 
     /// Whether the action would not even be logged, in either mode.
-    #[doc(hidden)]
     pub fn is_granted(&self, node: NodeId, permission: Permission<'_>) -> bool {
         self.check_rules(node, permission).is_none()
     }
 
     /// Whether this node's policy has denied it the permission within this time.
-    #[doc(hidden)]
     pub fn was_denied(&self, permission: Permission<'_>, within: Duration) -> bool {
         let node = self.id();
         let subject =
@@ -53,7 +49,6 @@ impl Mesh {
     }
 
     /// Why this node ignores the providers of a service, if it does.
-    #[doc(hidden)]
     pub fn ignored_providers(&self, service: &str) -> Vec<Denial> {
         let denied = self.0.core.cluster.denied_services();
         let denials = denied.values().flat_map(|node| &node.denials);
@@ -63,19 +58,18 @@ impl Mesh {
 
     /// Whether this node has a policy, and any node offers a keyed service with this name, even
     /// without the grant.
-    #[doc(hidden)]
     pub fn guards_actors(&self, service: &str) -> bool {
         if self.0.core.local.trust.policy.load().access.is_none() {
             return false;
         }
         let claims = format!("nebula.keys.{service}");
         let view = self.view();
-        let mut offered = view.nodes().iter().flat_map(|node| &node.record).flat_map(|record| &record.services);
+        let mut offered =
+            view.nodes().iter().flat_map(|node| &node.record).flat_map(|record| &record.services);
         offered.any(|offer| offer.name == claims) || !self.ignored_providers(&claims).is_empty()
     }
 
     /// Returns what a caller of the method needs, or `None` if any member may call it.
-    #[doc(hidden)]
     pub fn permission_to_call<'a>(
         &self,
         service: &'a str,
@@ -85,7 +79,6 @@ impl Mesh {
     }
 
     /// Whether a node has another policy than this one.
-    #[doc(hidden)]
     pub fn has_other_policy(&self, record: &NodeRecord) -> bool {
         let trust = self.0.core.local.trust.policy.load();
         record.optional.policy != trust.access_fingerprint()

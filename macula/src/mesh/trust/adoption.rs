@@ -107,7 +107,9 @@ impl TrustEnforcer {
         let Some((certs, dir)) = affected.zip(sources.certs.as_ref()) else { return Ok(()) };
         let changed = certs
             .with_rules(dir, rules, self.local.trust.now())
-            .and_then(|certs| self.renew(policy, certs, &[]).map_err(|error| sources.certificate_error(error)))
+            .and_then(|certs| {
+                self.renew(policy, certs, &[]).map_err(|error| sources.certificate_error(error))
+            })
             .map_err(|error| {
                 if let TrustError::Certificate { source, .. } = &error {
                     policy.rejected_by_file = Some(source.clone());
@@ -164,7 +166,9 @@ impl TrustEnforcer {
         let now = self.local.trust.now();
         let is_accepted = |record: &NodeRecord| {
             let verified = new.verify_credential(&record.optional.credential, record.node, now);
-            verified.is_ok_and(|certificate| certificate.check_member(&record.name, &record.tags).is_ok())
+            verified.is_ok_and(|certificate| {
+                certificate.check_member(&record.name, &record.tags).is_ok()
+            })
         };
         records.peek().is_some() && !records.any(is_accepted)
     }

@@ -91,13 +91,11 @@ impl Mesh {
     }
 
     /// Returns the revocations in this hidden node's files that no member has sent it.
-    #[doc(hidden)]
     pub fn private_revocations(&self) -> Vec<Revocation> {
         self.0.core.local.trust.revocations.lock().only_private().cloned().collect()
     }
 
     /// Returns up to 1024 former members that this node has removed as revoked, sorted by id.
-    #[doc(hidden)]
     pub fn revoked_members(&self) -> Vec<NodeId> {
         self.0.core.cluster.state().revoked_members()
     }

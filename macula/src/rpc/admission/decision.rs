@@ -7,34 +7,7 @@ use futures_util::future::BoxFuture;
 
 use super::Permit;
 
-/// A gate's admission decision for one call.
-pub enum Entry {
-    /// The call may run for as long as it holds the permit.
-    Admitted(Permit),
-    /// The call is queued, and leaves the queue when the future is dropped.
-    Queued(BoxFuture<'static, Permit>),
-    /// The call is rejected, and may be retried later.
-    Refused {
-        /// When a slot is likely to be free.
-        retry_after: Duration,
-    },
-}
-
-impl fmt::Debug for Entry {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Admitted(permit) => f.debug_tuple("Admitted").field(permit).finish(),
-            Self::Queued(_) => f.write_str("Queued"),
-            Self::Refused { retry_after } => {
-                f.debug_struct("Refused").field("retry_after", retry_after).finish()
-            }
-        }
-    }
-}
-
-/// Like [`Entry`], but a queued call may still be rejected later. The errors are `retry_after`
-/// delays.
-#[doc(hidden)]
+/// A gate's decision for one call. The errors are `retry_after` delays.
 pub enum Admission {
     /// The call may run for as long as it holds the permit.
     Admitted(Permit),

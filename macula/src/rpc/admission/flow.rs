@@ -40,7 +40,6 @@ impl Priority {
     }
 
     /// Reads the priority of a request. A missing or unknown value means `Normal`.
-    #[doc(hidden)]
     pub fn from_headers(headers: &Headers) -> Self {
         match headers.get(PRIORITY_HEADER) {
             Some("low") => Self::Low,
@@ -59,7 +58,6 @@ impl fmt::Display for Priority {
 /// The calls of one method from one caller, at one priority. A gate that sheds load divides its
 /// queue fairly between flows.
 #[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd)]
-#[doc(hidden)]
 pub struct Flow {
     /// The priority of the calls.
     pub priority: Priority,

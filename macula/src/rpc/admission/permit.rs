@@ -33,7 +33,6 @@ impl Permit {
     /// handler turns out to wait or block, and call [`complete`](Self::complete) when the handler
     /// returns. Other gates ignore it.
     #[inline]
-    #[doc(hidden)]
     pub fn observe(&mut self, method: u64, call: &CallControl) {
         self.observe_at(method, call, Instant::now);
     }
@@ -60,7 +59,6 @@ impl Permit {
     /// Records that the handler has returned. Without this, an adaptive gate counts the call as
     /// cancelled.
     #[inline]
-    #[doc(hidden)]
     pub fn complete(&mut self) {
         self.complete_at(Instant::now);
     }

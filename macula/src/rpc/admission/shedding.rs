@@ -44,13 +44,11 @@ pub(super) struct QueueRequest {
 impl Gate {
     /// Sheds load fairly between the values of this header, instead of between calling nodes. Only
     /// the first call has an effect.
-    #[doc(hidden)]
     pub fn set_fairness_header(&self, key: &str) {
         self.fairness_header.get_or_init(|| key.into());
     }
 
     /// Returns the flow of a call. `node` identifies the calling node.
-    #[doc(hidden)]
     pub fn flow(&self, method: u64, node: u64, headers: &Headers) -> Flow {
         let value = self.fairness_header.get().and_then(|key| headers.get(key));
         let hash = |value| BuildHasherDefault::<DefaultHasher>::default().hash_one(value);

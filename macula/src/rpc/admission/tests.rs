@@ -13,6 +13,45 @@ use rand::{RngExt, SeedableRng};
 use super::shedding::{DEFAULT_HOLD_TIME, STALE_AFTER};
 use super::*;
 
+/// The decision for a call without a flow, which is never evicted.
+enum Entry {
+    Admitted(Permit),
+    Queued(BoxFuture<'static, Permit>),
+    Refused { retry_after: Duration },
+}
+
+impl fmt::Debug for Entry {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Admitted(_) => f.write_str("Admitted"),
+            Self::Queued(_) => f.write_str("Queued"),
+            Self::Refused { retry_after } => write!(f, "Refused({retry_after:?})"),
+        }
+    }
+}
+
+impl Gate {
+    /// Requests a slot for a call without a deadline. Allocates only when the call has to wait.
+    fn enter(self: &Arc<Self>) -> Entry {
+        self.enter_for(|| Duration::ZERO)
+    }
+
+    /// Requests a slot for a call with a deadline.
+    fn enter_for(self: &Arc<Self>, time_left: impl Fn() -> Duration) -> Entry {
+        match self.enter_slots(&|| QueueRequest { flow: None, time_left: time_left() }) {
+            Admission::Admitted(permit) => Entry::Admitted(permit),
+            Admission::Rejected(retry_after) => Entry::Refused { retry_after },
+            Admission::Queued(grant) => Entry::Queued(Box::pin(async {
+                match grant.await {
+                    Ok(permit) => permit,
+                    // A call without a flow is never evicted.
+                    Err(_) => std::future::pending().await,
+                }
+            })),
+        }
+    }
+}
+
 fn admitted(gate: &Arc<Gate>) -> Permit {
     match gate.enter() {
         Entry::Admitted(permit) => permit,

@@ -31,8 +31,9 @@ impl Grants {
         let policy = trust.policy.load();
         // A peer that has proved a cluster secret stays connected when its certificate expires.
         let certificate = link.trust.lock().proofs.certificate.clone();
-        let certificate = certificate
-            .filter(|certificate| policy.recheck(certificate, &trust.revocations.lock(), trust.now()).is_ok());
+        let certificate = certificate.filter(|certificate| {
+            policy.recheck(certificate, &trust.revocations.lock(), trust.now()).is_ok()
+        });
         Self {
             principal: Principal { node: link.peer.id, certificate },
             policy: policy.access.clone(),
@@ -120,7 +121,8 @@ impl Channel {
         let trust = &self.server.trust;
         let policy = trust.policy.load();
         let needed = policy.access.as_ref().zip(self.permission(service, method));
-        let denial = needed.and_then(|(policy, permission)| policy.check(&origin.principal, permission).err());
+        let denial = needed
+            .and_then(|(policy, permission)| policy.check(&origin.principal, permission).err());
         denial.iter().for_each(|denial| trust.audit.record(denial));
         denial.filter(|denial| denial.is_enforced).map_or(Ok(()), |denial| Err(denial.to_reply()))
     }
@@ -168,8 +170,9 @@ impl Channel {
                 }
                 continue;
             }
-            let needed =
-                services.find(method).and_then(|(service, _, found)| self.permission(service, found));
+            let needed = services
+                .find(method)
+                .and_then(|(service, _, found)| self.permission(service, found));
             let denial = self.grants.lock().check(needed).err();
             denial.iter().for_each(|denial| self.server.trust.audit.record(denial));
             // A plugin or the handler may have authorized the stream by the former name or tags.

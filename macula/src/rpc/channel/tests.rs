@@ -109,16 +109,16 @@ impl Peer {
         let incoming = self.endpoint.accept().await.unwrap();
         let connection = self.endpoint.admit(incoming).unwrap().await.unwrap();
         let admitted = admission::listen(&connection, &self.trust, &self.introduction()).await;
-        let link = PeerLink::new(connection, admitted.unwrap(), false, false);
-        Channel::start(link, self.server.clone(), Box::new(CallsOnly))
+        let (link, stream) = PeerLink::new(connection, admitted.unwrap(), false, false);
+        Channel::start(link, stream, self.server.clone(), Box::new(CallsOnly))
     }
 
     async fn dial(&self, peer: &Self) -> Arc<Channel> {
         let connecting = self.endpoint.connect(peer.me.addr, Some(peer.me.id)).unwrap();
         let connection = connecting.await.unwrap();
         let admitted = admission::dial(&connection, &self.trust, &self.introduction()).await;
-        let link = PeerLink::new(connection, admitted.unwrap(), true, false);
-        Channel::start(link, self.server.clone(), Box::new(CallsOnly))
+        let (link, stream) = PeerLink::new(connection, admitted.unwrap(), true, false);
+        Channel::start(link, stream, self.server.clone(), Box::new(CallsOnly))
     }
 }
 

@@ -111,7 +111,6 @@ pub struct CallCounts {
 impl CallCounts {
     /// Adds `count` calls that each took this long to `ended`.
     #[inline]
-    #[doc(hidden)]
     pub fn record(&mut self, latency: Duration, count: u64) {
         let bucket = bucket_index(latency);
         if self.histogram.len() <= bucket {
@@ -122,7 +121,6 @@ impl CallCounts {
     }
 
     /// Adds all counts of `other`.
-    #[doc(hidden)]
     pub fn add(&mut self, other: &Self) {
         self.ended += other.ended;
         self.failed += other.failed;
@@ -169,7 +167,6 @@ impl CallCounts {
 
 /// Whether a call that is cancelled at `now` counts as timed out, because less than a tenth of its
 /// time is left. A caller cancels at its own deadline, which can arrive before the server's timer.
-#[doc(hidden)]
 pub fn is_nearly_expired(started_at: Instant, deadline: Instant, now: Instant) -> bool {
     deadline.saturating_duration_since(now) <= deadline.saturating_duration_since(started_at) / 10
 }

@@ -120,10 +120,7 @@ impl IncomingCall {
                     timer: PollTimer::new(service, method_index, may_block),
                     control: self.control.clone(),
                     running: Some(RunningHandler::new(
-                        (self, permit),
-                        future,
-                        started_at,
-                        may_expire,
+                        self, permit, future, started_at, may_expire,
                     )),
                 };
                 channel.tasks.resume(task, call, executor);
@@ -231,7 +228,7 @@ impl IncomingCall {
                 if method.runs_to_completion {
                     future = self.cancel_when_node_stops(future);
                 }
-                Some(RunningHandler::new((self, permit), future, started_at, true))
+                Some(RunningHandler::new(self, permit, future, started_at, true))
             }
         }
     }

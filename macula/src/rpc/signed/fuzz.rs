@@ -55,7 +55,8 @@ fn is_accepted(body: &Bytes, policy: TrustPolicy) -> bool {
 }
 
 fn cookie_policy() -> TrustPolicy {
-    let cookie = Cookie::new("0123456789abcdef").ok().and_then(|cookie| Realm::new(REALM, cookie).ok());
+    let cookie =
+        Cookie::new("0123456789abcdef").ok().and_then(|cookie| Realm::new(REALM, cookie).ok());
     TrustPolicy { cookies: Vec::from_iter(cookie), ..TrustPolicy::new(REALM) }
 }
 
@@ -65,7 +66,9 @@ fn caller() -> SecretKey {
 
 fn seal(payload: &[u8]) -> Seal {
     let ticket = Ticket { recipient: Ticket::recipient(&LEAF, LEAF_NAME), expires: 6000 };
-    Seal::new(realm::tag(REALM), &blake3::hash(payload), vec![ticket], |message| caller().sign(message))
+    Seal::new(realm::tag(REALM), &blake3::hash(payload), vec![ticket], |message| {
+        caller().sign(message)
+    })
 }
 
 fn genuine_payload() -> Bytes {

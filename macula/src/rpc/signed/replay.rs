@@ -56,7 +56,8 @@ impl ReplayCache {
 
     fn expire(&mut self, now: u64) {
         self.latest = self.latest.max(now);
-        while let Some(call) = self.calls.first_entry().filter(|entry| entry.key().0 < self.latest) {
+        while let Some(call) = self.calls.first_entry().filter(|entry| entry.key().0 < self.latest)
+        {
             if let Entry::Occupied(mut count) = self.counts.entry(call.remove()) {
                 *count.get_mut() -= 1;
                 if *count.get() == 0 {
@@ -93,7 +94,8 @@ mod tests {
     #[test]
     fn heavy_caller_leaves_capacity_for_others() {
         let mut cache = ReplayCache::default();
-        let admitted = (0..).take_while(|number| cache.admit(&CALLER, &call(*number), 9, 0).is_ok());
+        let admitted =
+            (0..).take_while(|number| cache.admit(&CALLER, &call(*number), 9, 0).is_ok());
         assert_eq!(admitted.count(), CAPACITY / 2);
         assert_eq!(cache.admit(&NodeId::from_bytes([2; 32]), &call(CAPACITY), 9, 0), Ok(()));
     }

@@ -79,7 +79,12 @@ async fn medium_body_uses_the_lane_only_when_the_path_is_fast() {
         network.faults(|_| path);
         let (server, client) = echoing(&network, Echo::new()).await;
         let call = || {
-            client.call_now(server.id(), request(1, vec![7; length]), Instant::now(), Waker::noop())
+            client.call_vectored(
+                server.id(),
+                request(1, vec![7; length]),
+                Vec::new(),
+                Some((Instant::now(), Waker::noop())),
+            )
         };
         // Warm up the congestion window.
         join_all((0..8).map(|_| call())).await;

@@ -154,7 +154,12 @@ async fn calls_run_once_and_in_order_while_links_are_reset_and_black_holed() {
         let (mut calls, mut number) = (JoinSet::new(), 0);
         while !is_done.load(Ordering::SeqCst) {
             let body = numbered(number, [0, 300, 20_000][number as usize % 3]);
-            let call = client.call_now(to, request(1, body.clone()), Instant::now(), Waker::noop());
+            let call = client.call_vectored(
+                to,
+                request(1, body.clone()),
+                Vec::new(),
+                Some((Instant::now(), Waker::noop())),
+            );
             assert!(call.is_sent());
             calls.spawn(async move { assert!(call.await.result.unwrap() == body) });
             number += 1;

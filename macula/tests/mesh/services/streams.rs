@@ -121,7 +121,7 @@ async fn open(
     body: Bytes,
     input: Option<StartInput>,
 ) -> Result<Box<ReplyItems>, RpcError> {
-    let mut call = from.open_to(to.id(), request(method, body), input);
+    let mut call = from.open_vectored(to.id(), request(method, body), Vec::new(), input);
     (&mut call).await.result?;
     Ok(call.take_items().unwrap())
 }
@@ -190,7 +190,12 @@ async fn input_is_read_by_the_handler_before_it_replies() {
     let network = MemoryNetwork::new(4);
     let (server, client) = two(&network, Some(streaming_service())).await;
     for (items, length) in [(0, 0), (1, 1), (3000, 9), (50, 400_000)] {
-        let call = client.open_to(server.id(), request(RECEIVE, ""), input(items, length));
+        let call = client.open_vectored(
+            server.id(),
+            request(RECEIVE, ""),
+            Vec::new(),
+            input(items, length),
+        );
         let reply = call.await.result.unwrap();
         assert_eq!(read_sizes(&reply), (items, items * length));
     }
@@ -218,7 +223,7 @@ async fn call_with_input_is_rejected_and_its_input_kept_when_the_method_is_unkno
             sent.send(wanted).unwrap();
         });
     });
-    let call = client.open_to(server.id(), request(99, ""), Some(start));
+    let call = client.open_vectored(server.id(), request(99, ""), Vec::new(), Some(start));
     assert_eq!(call.await.result, Err(RpcError::UnknownMethod));
     assert_eq!(wanted.await.unwrap(), Err(ItemsError::Lost), "no input was consumed");
 }
@@ -233,7 +238,7 @@ async fn call_ends_with_the_reason_when_its_input_fails() {
             input.fail(RpcError::Input("no such file".to_owned()));
         });
     });
-    let call = client.open_to(server.id(), request(RECEIVE, ""), Some(start));
+    let call = client.open_vectored(server.id(), request(RECEIVE, ""), Vec::new(), Some(start));
     assert_eq!(call.await.result, Err(RpcError::Input("no such file".into())));
     tokio::time::sleep(PROPAGATION_TIMEOUT).await;
     assert_eq!(server.serving(), 0, "the handler was cancelled");
@@ -259,7 +264,8 @@ async fn stalled_readers_do_not_block_calls_or_other_streams() {
     for _ in 0..100 {
         assert_eq!(receive(&mut reply).await.unwrap().unwrap().len(), 1 << 20);
     }
-    let call = client.open_to(server.id(), request(RECEIVE, ""), input(10, 1 << 20));
+    let call =
+        client.open_vectored(server.id(), request(RECEIVE, ""), Vec::new(), input(10, 1 << 20));
     assert!(call.await.result.is_ok());
     assert_eq!(server.serving(), 300);
     drop((still, reply));
@@ -341,7 +347,8 @@ async fn streams_on_a_link_end_like_those_on_quic() {
             }
         }
     }
-    let upload = client.open_to(server.id(), request(RECEIVE, ""), input(20, 70_000));
+    let upload =
+        client.open_vectored(server.id(), request(RECEIVE, ""), Vec::new(), input(20, 70_000));
     assert_eq!(upload.await.result.unwrap(), sizes(20, 20 * 70_000));
     tokio::time::sleep(Duration::from_millis(100)).await;
     assert_eq!(server.serving(), 0);

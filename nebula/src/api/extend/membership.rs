@@ -44,7 +44,7 @@ impl Membership {
 
     /// How long a member may stall without being declared dead, beyond the usual time.
     pub fn acceptable_pause(&self) -> Duration {
-        self.0.acceptable_pause()
+        self.0.limits().acceptable_pause
     }
 
     /// Subscribes to the join status, which lists the failed attempts.

@@ -1,64 +1,40 @@
 //! Starts a node and its services.
 //!
-//! `NodeBuilder::start` has five phases:
+//! `NodeBuilder::start` has four phases:
 //!
 //! 1. Read and validate the settings.
-//! 2. Register the services with the mesh's builder, and start the mesh.
-//! 3. Spawn the task that refreshes this node's view of the cluster.
-//! 4. Assemble the `Node` from its calling half and its serving half.
-//! 5. Start the services and the features. If a service fails to start, the node shuts down.
+//! 2. Register the services, and start the mesh.
+//! 3. Assemble the `Node` (`assemble.rs`).
+//! 4. Start the services and the features. If a service fails to start, the node shuts down.
 //!
 //! The builder has two lists of services. `services` are plain implementations of a contract, which
 //! are served from phase 2 on. `managed` are `Service` values, which may have plugins and a
-//! configuration, and which start only in phase 5 because they need the `Node`.
+//! configuration, and which start only in phase 4 because they need the `Node`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
-use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
+use macula::Mesh;
 use macula::rpc::Headers;
 use nebula_util::cancel::SpawnOnDrop;
 use nebula_util::discard::Discard as _;
-use tokio::runtime::Handle;
-use tokio::sync::watch;
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 
 use super::NodeBuilder;
-use super::settings::{check, check_leftovers, must_be_client_only};
+use super::assemble::{NodeParts, PlainServices};
+use super::settings::{NodeSettings, check, check_leftovers, must_be_client_only};
 use crate::bootstrap::declared_files::DeclaredFiles;
-use crate::bootstrap::features::install;
-use crate::call::background::BackgroundCalls;
-use crate::call::plan::calling_node::{CallingNode, NodeCallDefaults};
-use crate::call::plan::history::MethodHistories;
-use crate::call::plan::proxy::Proxies;
-use crate::call::plan::routing::RoutingTable;
-use crate::call::providers::provider_cache::ProviderCache;
-use crate::call::routing::router::Routers;
-use crate::cluster::callers::{CallerDirectory, find_caller};
-use crate::cluster::live::{ClusterAccess, LiveCluster, run_refresh_loop};
-use crate::cluster::topology_cell::{self, TopologyCell, UncountedVotesWarning};
-use crate::contract::context::Caller;
+use crate::cluster::topology_cell::{self, UncountedVotesWarning};
 use crate::contract::error::{Error, Result};
 use crate::contract::info::ServiceInfo;
-use crate::contract::info::by_name::ContractRegistry;
-use crate::diagnostics::monitor::{MonitoredParts, NodeMonitor};
-use crate::diagnostics::service::{DiagnosticsService, NodeCell};
-use crate::node::feature::Setup;
-use crate::node::history::NodeHistory;
+use crate::node::Node;
 use crate::node::signals::ReceivedSignals;
-use crate::node::{Node, SharedNodeState};
-use crate::serve::dispatch::{Dispatch, Serve as _};
+use crate::serve::dispatch::Dispatch;
 use crate::serve::instance::{Service, ServiceError};
-use crate::serve::plugin::host::Extensions;
-use crate::serve::remote::exported::{ExportOptions, export};
-use crate::serve::replica_count::ReplicaCount;
 use crate::serve::served::ServedService;
-use crate::serve::serving_node::{LocalServiceRegistry, ServingNode};
-use crate::serve::slot::{ServiceSlot, ServiceSlots};
 
 impl NodeBuilder {
     /// Starts the node.
@@ -100,254 +76,37 @@ impl NodeBuilder {
     fn start_boxed(self) -> BoxFuture<'static, Result<Node>> {
         Box::pin(async move {
             // Phase 1: read and validate the settings.
-            let Self { settings, services, mut managed } = self;
+            let Self { settings, services, managed } = self;
             let signals = ReceivedSignals::default();
             // With an in-memory network, the runtime may lack the signal driver.
             if settings.memory.is_none() {
                 signals.watch_if_pid_1()?;
             }
-            settings.warn_of_unread_variables();
-            let mut settings = if settings.has_config() {
-                let configured = tokio::task::spawn_blocking(|| settings.with_overrides()).await;
-                configured.map_err(Error::new)??
-            } else {
-                settings
-            };
-
-            // A replica has the tag of its group.
-            let group = settings.replica_group.clone();
-            settings
-                .mesh
-                .tags
-                .extend(group.clone().filter(|tag| !settings.mesh.tags.contains(tag)));
-
-            check(&settings)?;
-            settings.inherited_headers.iter().try_for_each(|key| check_inherited_header(key))?;
-            check_leftovers(&settings)?;
-
-            let mut services = services_by_name(services, &settings.mesh.name)?;
-            let is_client_only = must_be_client_only(&settings)?;
-            let node_tags: BTreeSet<String> = settings.mesh.tags.iter().cloned().collect();
-            let managed_infos = managed.iter().map(Service::info).collect::<Result<Vec<_>, _>>()?;
-            let infos = || {
-                let unmanaged = services.values().map(|served| served.info());
-                unmanaged.chain(managed_infos.iter().copied())
-            };
-
-            // A node is a leaf, which reaches the cluster through a hub, if one of its contracts is
-            // declared as served by leaves. A leaf is always hidden.
-            settings.via_hub |= infos().any(ServiceInfo::is_served_by_leaves);
-            settings.hidden |= settings.via_hub;
-            infos()
-                .try_for_each(|info| info.check_provider(settings.via_hub))
-                .map_err(Error::msg)?;
-
-            // Logged only once the mesh has started.
-            let mut warning = None;
-            if let Some(topology) = &settings.topology {
-                topology_cell::check(&settings.mesh.name, &node_tags, infos(), topology)?;
-                let serves_global = !is_client_only && infos().any(ServiceInfo::is_global);
-                warning =
-                    UncountedVotesWarning::for_node(&settings.mesh.name, serves_global, topology);
-            }
-
-            if is_client_only {
-                services.clear();
-                managed.clear();
-            }
-
-            // Phase 2: configure and start the mesh.
-            let callers = CallerDirectory::default();
-            let mesh = settings.for_mesh()?;
-            let mut exported = Vec::new();
-            let replicas = ReplicaCount::new(settings.replicas, group.as_deref());
+            let mut settings = read_settings(settings).await?;
+            let services = InitialServices::new(&mut settings, services, managed)?;
+            let mesh_settings = settings.for_mesh()?;
             let declared_files = DeclaredFiles::new(
-                settings.replicas_file.map(|path| (path, settings.replicas)),
-                settings.topology_file.zip(settings.topology.clone()),
+                settings.replicas_file.take().map(|path| (path, settings.replicas)),
+                settings.topology_file.take().zip(settings.topology.clone()),
             );
 
-            // The plain services are registered before the mesh starts, so that the global ones are
-            // in the first directory record that this node announces.
-            let slots = Arc::new(ServiceSlots::default());
-            let dropped_fields = Arc::default();
-            let work = Arc::default();
-            for (name, served) in &services {
-                served.set_dropped_fields(&dropped_fields);
-                served.activity().set_log(&work);
-                let slot = slots.slot(name);
-                slot.put(Arc::clone(served));
-                if !settings.overload_protection {
-                    served.disable_overload_protection();
-                }
-                if served.info().is_global() {
-                    exported.push(export(
-                        &slot,
-                        served,
-                        &callers,
-                        ExportOptions {
-                            replicas: Some(replicas.clone()),
-                            ..ExportOptions::from_contract(served.info())
-                        },
-                    ));
-                }
+            // Phase 2: start the mesh.
+            let (parts, exported) = NodeParts::new(settings, &services.plain)?;
+            let mesh = Mesh::start(mesh_settings, exported).await.map_err(Error::new)?;
+            services.plain.values().for_each(|served| served.set_max_body(mesh.limits().max_body));
+            if let Some(warning) = services.warning {
+                warning.log(mesh.name());
             }
 
-            // The diagnostics service reports on the `Node`, which does not exist yet. It gets an
-            // empty cell, which phase 4 fills.
-            let diagnostics = NodeCell::default();
-            if !settings.hidden {
-                let service = DiagnosticsService(Arc::clone(&diagnostics)).erase();
-                let served = ServedService::new(service);
-                let slot = Arc::<ServiceSlot>::default();
-                slot.put(Arc::clone(&served));
-                let options = ExportOptions {
-                    advertised: false,
-                    ..ExportOptions::from_contract(served.info())
-                };
-                exported.push(export(&slot, &served, &callers, options));
-            }
+            // Phase 3: assemble the node.
+            let node = parts.assemble(mesh, signals, services.is_client_only);
 
-            let topology = TopologyCell::new(settings.topology);
-            if topology.load().is_some() && !settings.hidden {
-                exported.push(topology.service());
-            }
-
-            // Features add their own services and proxies before the mesh starts.
-            let mut setup = Setup {
-                tags: &node_tags,
-                is_hidden: settings.hidden,
-                is_proxied: settings.via_hub,
-                services: Vec::new(),
-                proxies: Vec::new(),
-            };
-            let features = install(&mut setup)?;
-            let proxies = Proxies::from(setup.proxies);
-            exported.extend(setup.services);
-
-            let mesh = macula::Mesh::start(mesh, exported).await.map_err(Error::new)?;
-            services.values().for_each(|served| served.set_max_body(mesh.max_body()));
-            if let Some(warning) = warning {
-                warning.log(&settings.mesh.name);
-            }
-
-            // Phase 3: follow the cluster, and record this node's history and metrics.
-            let access =
-                if settings.via_hub { ClusterAccess::Proxied } else { ClusterAccess::Direct };
-            let live = Arc::new(LiveCluster::new(access));
-            live.refresh(&mesh, &callers);
-            let contracts =
-                Arc::new(ContractRegistry::new(services.values().map(|served| served.info())));
-            let history = Arc::new(NodeHistory::default());
-
-            let seed = settings.random_seed.unwrap_or_else(rand::random);
-            let routers = Routers::new(settings.overload_protection, seed, Instant::now());
-
-            let events = Arc::default();
-            let parts = MonitoredParts {
-                node: Arc::clone(&diagnostics),
-                live: Arc::clone(&live),
-                history: Arc::clone(&history),
-                events: Arc::clone(&events),
-                slots: Arc::clone(&slots),
-                routers: Arc::clone(&routers),
-                proxies: Arc::clone(&proxies),
-                work: Arc::clone(&work),
-            };
-            let monitor = NodeMonitor::new(&mesh, settings.identity.as_deref(), parts);
-
-            let refresh_loop = run_refresh_loop(
-                live.clone(),
-                mesh.clone(),
-                callers.clone(),
-                Arc::clone(&contracts),
-                monitor,
-                settings.has_constant_samples,
-            );
-            let refresh_task = tokio::spawn(refresh_loop.boxed());
-
-            // Phase 4: assemble the two halves of the node. One makes calls, the other serves them.
-            let tags = settings.mesh.tags.iter().map(|tag| tag.as_str().into()).collect();
-            let name: Box<str> = settings.mesh.name.into();
-            let caller = Arc::new(Caller { id: mesh.id(), name: name.clone(), tags });
-            let defaults = NodeCallDefaults {
-                timeout: settings.default_timeout,
-                max_extensions: settings.max_extensions,
-                policy: settings.policy,
-            };
-            let changes = watch::Sender::new(());
-            let histories = MethodHistories::new(routers, Arc::clone(&work), mesh.id(), &name);
-            let calling_node = Arc::new(CallingNode {
-                mesh,
-                live,
-                local_services_changed: changes.subscribe(),
-                handle: Handle::current(),
-                started: Instant::now(),
-                name,
-                tags: node_tags,
-                caller,
-                slots,
-                contracts,
-                dropped_fields,
-                work,
-                topology,
-                routing: RoutingTable::new(settings.routing),
-                providers: ProviderCache::default(),
-                proxies,
-                histories,
-                interceptors: settings.interceptors.clone(),
-                inherited_headers: settings.inherited_headers.clone().into(),
-                background: BackgroundCalls::new(Handle::current()),
-                stragglers: Arc::default(),
-                signature_changes: Default::default(),
-                cast_windows: Arc::default(),
-                sequencer: Arc::default(),
-                defaults,
-                encodes_local_calls: settings.encode_local_calls,
-                refresh_task: refresh_task.abort_handle(),
-                stopped: AtomicBool::new(false),
-            });
-
-            let server = Arc::new(ServingNode {
-                mesh: calling_node.mesh.clone(),
-                live: Arc::clone(&calling_node.live),
-                slots: Arc::clone(&calling_node.slots),
-                contracts: Arc::clone(&calling_node.contracts),
-                dropped_fields: Arc::clone(&calling_node.dropped_fields),
-                work: Arc::clone(&calling_node.work),
-                services: LocalServiceRegistry::default(),
-                changes,
-                events,
-                callers,
-                grace: settings.grace,
-                grace_deadline: OnceLock::new(),
-                admitted: Default::default(),
-                unfinished: Default::default(),
-                has_overload_protection: settings.overload_protection,
-                replicas,
-                node: OnceLock::new(),
-            });
-
-            // The server owns the lookup, so a strong reference would be a cycle.
-            let weak = Arc::downgrade(&server);
-            server.callers.set_lookup(move |id| find_caller(&weak.upgrade()?.mesh, id));
-
-            let node = Node::from_shared(SharedNodeState {
-                live: Arc::clone(&calling_node.live),
-                calling_node,
-                server,
-                is_client_only,
-                extensions: Extensions::default(),
-                features,
-                history,
-                signals,
-            });
-            diagnostics.set(node.downgrade()).discard("set only here");
-
-            // Phase 5: start the services. A caller that drops this future has no handle with which
+            // Phase 4: start the services. A caller that drops this future has no handle with which
             // to stop the node, so the guard then spawns the shutdown.
             let shutdown = SpawnOnDrop::new(node.runtime(), node.clone().shutdown_boxed());
             if let Err(error) =
-                start_services(services.into_values().collect(), managed, &node).await
+                start_services(services.plain.into_values().collect(), services.managed, &node)
+                    .await
             {
                 shutdown.await.discard("the start error is returned");
                 return Err(error.into());
@@ -370,6 +129,76 @@ impl NodeBuilder {
     }
 }
 
+/// Applies the configuration sources, and validates the result.
+async fn read_settings(settings: NodeSettings) -> Result<NodeSettings> {
+    settings.warn_of_unread_variables();
+    let mut settings = if settings.has_config() {
+        let configured = tokio::task::spawn_blocking(|| settings.with_overrides()).await;
+        configured.map_err(Error::new)??
+    } else {
+        settings
+    };
+
+    // A replica has the tag of its group.
+    if let Some(group) = &settings.replica_group
+        && !settings.mesh.tags.contains(group)
+    {
+        settings.mesh.tags.push(group.clone());
+    }
+
+    check(&settings)?;
+    settings.inherited_headers.iter().try_for_each(|key| check_inherited_header(key))?;
+    check_leftovers(&settings)?;
+    Ok(settings)
+}
+
+/// The services with which a node starts.
+struct InitialServices {
+    plain: PlainServices,
+    managed: Vec<Service>,
+    /// The node's roles do not match its build, so it has no services.
+    is_client_only: bool,
+    /// Logged only once the mesh has started.
+    warning: Option<UncountedVotesWarning>,
+}
+
+impl InitialServices {
+    /// Checks the services against the settings, and makes the node a leaf if they need that.
+    fn new(
+        settings: &mut NodeSettings,
+        services: Vec<Arc<dyn Dispatch>>,
+        mut managed: Vec<Service>,
+    ) -> Result<Self> {
+        let mut services = services_by_name(services, &settings.mesh.name)?;
+        let is_client_only = must_be_client_only(settings)?;
+        let node_tags: BTreeSet<String> = settings.mesh.tags.iter().cloned().collect();
+        let managed_infos = managed.iter().map(Service::info).collect::<Result<Vec<_>, _>>()?;
+        let infos = || {
+            let unmanaged = services.values().map(|served| served.info());
+            unmanaged.chain(managed_infos.iter().copied())
+        };
+
+        // A node is a leaf, which reaches the cluster through a hub, if one of its contracts is
+        // declared as served by leaves. A leaf is always hidden.
+        settings.via_hub |= infos().any(ServiceInfo::is_served_by_leaves);
+        settings.hidden |= settings.via_hub;
+        infos().try_for_each(|info| info.check_provider(settings.via_hub)).map_err(Error::msg)?;
+
+        let mut warning = None;
+        if let Some(topology) = &settings.topology {
+            topology_cell::check(&settings.mesh.name, &node_tags, infos(), topology)?;
+            let serves_global = !is_client_only && infos().any(ServiceInfo::is_global);
+            warning = UncountedVotesWarning::for_node(&settings.mesh.name, serves_global, topology);
+        }
+
+        if is_client_only {
+            services.clear();
+            managed.clear();
+        }
+        Ok(Self { plain: services, managed, is_client_only, warning })
+    }
+}
+
 /// Returns an error if `key` is not a valid header key, or is reserved for nebula.
 fn check_inherited_header(key: &str) -> Result<()> {
     let reason = match Headers::new().insert(key, "") {
@@ -384,7 +213,7 @@ fn check_inherited_header(key: &str) -> Result<()> {
 pub(super) fn services_by_name(
     services: Vec<Arc<dyn Dispatch>>,
     node: &str,
-) -> Result<BTreeMap<&'static str, Arc<ServedService>>> {
+) -> Result<PlainServices> {
     let mut table = BTreeMap::new();
     for service in services {
         let info = service.info();

@@ -98,7 +98,7 @@ impl RemoteRequest {
     ) -> Result<(Request, Vec<Bytes>), String> {
         let missing = plan.missing_args(self.key);
         let encode = || self.encoding.encode(args, missing);
-        let (encoding, body) = with_size_limit(self.local_node.mesh.max_body(), encode)?;
+        let (encoding, body) = with_size_limit(self.local_node.mesh.limits().max_body, encode)?;
         self.encoding = encoding;
 
         let mut request = Request {

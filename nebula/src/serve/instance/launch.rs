@@ -136,7 +136,7 @@ impl Service {
         node.contracts.serve(info);
         let grace = self.grace.unwrap_or(node.grace);
         core.set_grace(grace);
-        core.set_max_body(node.mesh.max_body());
+        core.set_max_body(node.mesh.limits().max_body);
         core.set_dropped_fields(&node.dropped_fields);
         core.activity().set_log(&node.work);
         if let Some(key) = &self.fairness_header {

@@ -8,7 +8,7 @@ use proptest::prelude::*;
 
 /// Returns the targets of all crates.
 pub fn targets() -> Vec<Target> {
-    [macula::__fuzz::TARGETS, nebula::__fuzz::TARGETS].concat()
+    [macula::fuzz::TARGETS, nebula::__fuzz::TARGETS].concat()
 }
 
 /// Returns the directory of the corpus, which has a folder for each target.

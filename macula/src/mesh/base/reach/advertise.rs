@@ -93,16 +93,19 @@ impl Reachability {
     /// Runs before this node introduces itself to `peer`. A relay's response has arrived by then,
     /// because it is faster than the handshake. A seed that has not responded is asked once more,
     /// because a NAT may drop one of the first packets. Without this step, the node would first
-    /// announce an unreachable address.
+    /// announce an unreachable address. `seed_round_trip` is `None` unless the peer is a seed.
     pub(crate) async fn detect_nat(
         &self,
         peer: SocketAddr,
         answer: Option<oneshot::Receiver<SocketAddr>>,
-        (is_seed, round_trip): (bool, Duration),
+        seed_round_trip: Option<Duration>,
     ) {
         let Some(mut answer) = answer else { return };
         let mut public_addr = answer.try_recv().ok();
-        if let (None, true, Some(socket)) = (public_addr, is_seed, &self.local.endpoint.relays) {
+        if public_addr.is_none()
+            && let Some(round_trip) = seed_round_trip
+            && let Some(socket) = &self.local.endpoint.relays
+        {
             let wait = (2 * round_trip).clamp(SEED_ANSWER_TIMEOUT.0, SEED_ANSWER_TIMEOUT.1);
             public_addr = timeout(wait, socket.request_addr(peer)).await.ok().and_then(Result::ok);
         }

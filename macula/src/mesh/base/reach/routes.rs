@@ -91,7 +91,8 @@ mod tests {
             ("late network", "127.0.0.1", ["", "", "", "fd00::2"], "fd00::2"),
             ("link-local address", "127.0.0.1", ["", "", "", "fe80::2"], ""),
         ] {
-            let source = |to| sources[destinations.iter().position(|known| *known == to)?].parse().ok();
+            let source =
+                |to| sources[destinations.iter().position(|known| *known == to)?].parse().ok();
             let replacement = targets.replacement(current.parse().unwrap(), &[member], source);
             assert_eq!(replacement, expected.parse().ok(), "{case}");
         }

@@ -158,7 +158,8 @@ impl Neighbours {
     fn evict_lost(&mut self, has_left: impl Fn(&NodeId) -> bool, now: Instant) {
         self.lost.retain(|node, redial| now - redial.since < LOST_RETENTION && !has_left(node));
         if let Some(surplus) = self.lost.len().checked_sub(MAX_LOST) {
-            let mut by_age = Vec::from_iter(self.lost.iter().map(|(node, lost)| (lost.since, *node)));
+            let mut by_age =
+                Vec::from_iter(self.lost.iter().map(|(node, lost)| (lost.since, *node)));
             by_age.sort_unstable();
             for (_, node) in by_age.iter().take(surplus) {
                 self.lost.remove(node);

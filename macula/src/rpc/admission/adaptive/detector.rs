@@ -201,11 +201,14 @@ impl Detector {
 
     #[inline(never)]
     fn diagnose(&mut self, now: Duration, in_flight: usize) -> Option<Collapse> {
-        let recent =
-            self.totals().take(self.watched_windows?).find(|total| total.count() >= RECENT_CALLS)?;
+        let recent = self
+            .totals()
+            .take(self.watched_windows?)
+            .find(|total| total.count() >= RECENT_CALLS)?;
         let timeout = recent.effective_timeout();
         // The recent calls are too few to reveal a rare bypass.
-        let last = self.totals().take_while(|total| total.span <= timeout).last().unwrap_or_default();
+        let last =
+            self.totals().take_while(|total| total.span <= timeout).last().unwrap_or_default();
         if recent.share(recent.fast).max(last.share(last.overtaking)) > MAX_BYPASS {
             self.cooldown_until = now + self.effective_timeout;
         }
@@ -215,7 +218,8 @@ impl Detector {
         }
         let min_latency = self.min_latency.unwrap_or_default();
         let collapse = Collapse { recent, capacity: None, min_latency };
-        if self.history.iter().take_while(|window| window.share(window.starved) > 0.5).count() >= 3 {
+        if self.history.iter().take_while(|window| window.share(window.starved) > 0.5).count() >= 3
+        {
             // CPU-bound handlers share the cores instead of queueing, so they all fail together.
             let guess = Capacity::new(8.0 / timeout.as_secs_f64(), 8);
             return Some(Collapse { capacity: Some(guess), ..collapse });
@@ -257,7 +261,8 @@ impl Detector {
             if window.effective_timeout() > timeout / 2 { window.share(window.lost) } else { 0.0 }
         };
         let stage = |latencies: Range<Duration>| {
-            let is_within = |window: &CallStats| loss(window) < 0.5 && latencies.contains(&window.latency());
+            let is_within =
+                |window: &CallStats| loss(window) < 0.5 && latencies.contains(&window.latency());
             let windows = Vec::from_iter(windows().filter(is_within));
             let total: CallStats = windows.iter().copied().sum();
             // While a queue is not full, it loses no calls and delays them all alike.
@@ -266,7 +271,8 @@ impl Detector {
         };
         let ramp = [stage(timeout / 4..timeout / 2)?, stage(timeout / 2..timeout * 7 / 8)?];
         // A full queue that has kept delivering does not suddenly stop, unless something stalls.
-        let delivering: CallStats = windows().filter(|window| loss(window) > 0.0 && window.late() > 0).sum();
+        let delivering: CallStats =
+            windows().filter(|window| loss(window) > 0.0 && window.late() > 0).sum();
         if recent.late() == 0 && delivering.span > timeout {
             return None;
         }

@@ -62,7 +62,8 @@ impl StallProbe {
     }
 
     pub(super) fn on_end(&mut self, now: Duration, ticket: Ticket, outcome: Outcome) {
-        let Some(position) = self.first_after_hold.and_then(|first| ticket.number.checked_sub(first))
+        let Some(position) =
+            self.first_after_hold.and_then(|first| ticket.number.checked_sub(first))
         else {
             return;
         };

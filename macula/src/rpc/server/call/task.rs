@@ -68,7 +68,8 @@ impl TaskCall {
 impl RunningHandler {
     #[inline]
     pub(super) fn new(
-        (call, permit): (IncomingCall, Permit),
+        call: IncomingCall,
+        permit: Permit,
         future: HandlerFuture,
         started_at: Instant,
         may_expire: bool,

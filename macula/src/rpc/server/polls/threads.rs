@@ -26,22 +26,12 @@ type Permits = (SemaphorePermit<'static>, Option<OwnedSemaphorePermit>);
 /// Runs a future that may block its thread.
 ///
 /// On a multi-threaded runtime, other tasks keep running meanwhile. Such operations share 256
-/// threads per process with blocking handlers, and a reserve of 4; the rest wait. Must be called
-/// from a runtime task.
+/// threads per process with blocking handlers, and a reserve of 4 for the method with this wire
+/// id; the rest wait. Must be called from a runtime task.
 ///
 /// # Cancel safety
 ///
 /// Dropping the future drops `work`.
-pub async fn run_blocking<T>(work: impl Future<Output = T>) -> T {
-    run_blocking_method(0, work).await
-}
-
-/// Like [`run_blocking`], with the reserve of the method that has this wire id. Not a stable API.
-///
-/// # Cancel safety
-///
-/// Dropping the future drops `work`.
-#[doc(hidden)]
 pub async fn run_blocking_method<T>(method: u64, work: impl Future<Output = T>) -> T {
     let mut work = pin!(work);
     let mut thread = BlockingThread::default();

@@ -81,7 +81,7 @@ impl SharedRequest {
         }
 
         let began = Instant::now();
-        let template = RequestTemplate::new(built, began, local_node.mesh.max_body())?;
+        let template = RequestTemplate::new(built, began, local_node.mesh.limits().max_body)?;
         Some(Self {
             request,
             template,

@@ -33,7 +33,8 @@ impl ConnectionPool {
     }
 
     pub(super) fn is_attached(&self, channel: &Arc<Channel>) -> bool {
-        self.attached_channel(&channel.link.peer.id).is_some_and(|attached| Arc::ptr_eq(attached, channel))
+        self.attached_channel(&channel.link.peer.id)
+            .is_some_and(|attached| Arc::ptr_eq(attached, channel))
     }
 
     pub(crate) fn attached(&self) -> impl ExactSizeIterator<Item = &Arc<Channel>> {
@@ -59,7 +60,8 @@ impl ConnectionPool {
 
     /// Returns the channels that are checked at each tick.
     pub(crate) fn ticked(&mut self) -> Vec<Arc<Channel>> {
-        self.awake.retain(|peer| self.attached.get(peer).is_some_and(|channel| channel.needs_ticks()));
+        self.awake
+            .retain(|peer| self.attached.get(peer).is_some_and(|channel| channel.needs_ticks()));
         let awake = self.awake.iter().filter_map(|peer| self.attached.get(peer));
         self.all().chain(awake).cloned().collect()
     }

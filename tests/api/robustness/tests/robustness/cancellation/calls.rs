@@ -3,10 +3,9 @@
 use std::task::Waker;
 
 use futures_util::{StreamExt, stream};
-use macula::rpc::admission::{Entry, Gate};
+use macula::rpc::admission::{Admission, Flow, Gate};
 use macula::rpc::{
-    CallControl, CompletionQueue, DeadlineBudget, RequestTemplate, run_blocking,
-    run_blocking_method,
+    CallControl, CompletionQueue, DeadlineBudget, RequestTemplate, run_blocking_method,
 };
 use nebula::call::{StoredCall, scatter_each};
 use nebula::plugin::{Around, Plugin, Refusal};
@@ -120,14 +119,23 @@ pub(super) fn rows() -> Vec<Case> {
             cut.run(w.cluster.end_object("Visits", "home")).await;
             page.visit().await.unwrap();
         }),
-        row("Mesh::call_to Mesh::call_now Mesh::open_to ResponseFuture", async |w, cut| {
+        row("Mesh::call_to ResponseFuture", async |w, cut| {
             let mut request = w.serve_untyped(Gate::new(1, 0));
             request.term = DeadlineBudget::fixed(Instant::now() + MINUTE);
             let (mesh, db) = (w.web.mesh(), w.db.id());
             cancels(w, &cut, mesh.call_to(db, request.clone())).await;
-            cancels(w, &cut, mesh.call_now(db, request.clone(), Instant::now(), Waker::noop()))
-                .await;
-            cancels(w, &cut, mesh.open_to(db, request, None)).await;
+            cancels(
+                w,
+                &cut,
+                mesh.call_vectored(
+                    db,
+                    request.clone(),
+                    Vec::new(),
+                    Some((Instant::now(), Waker::noop())),
+                ),
+            )
+            .await;
+            cancels(w, &cut, mesh.open_vectored(db, request, Vec::new(), None)).await;
         }),
         row("QueuedRequest::into_response", async |w, cut| {
             w.shop.work(1).await.unwrap();
@@ -175,9 +183,11 @@ pub(super) fn rows() -> Vec<Case> {
             let mut chunks = files::from_reader(&b"content"[..]);
             assert_eq!(cut.next(async || chunks.next().await).await.unwrap().unwrap(), "content");
         }),
-        row("Gate::idle CallControl::expired Context::cancelled run_blocking", async |_, cut| {
+        row("Gate::idle CallControl::expired Context::cancelled", async |_, cut| {
             let gate = Gate::new(1, 0);
-            let Entry::Admitted(permit) = gate.enter() else { panic!("the gate is free") };
+            let Admission::Admitted(permit) = gate.admit(|| (Flow::default(), SECOND)) else {
+                panic!("the gate is free")
+            };
             cut.run(gate.idle()).await;
             drop(permit);
             gate.idle().await;
@@ -185,7 +195,6 @@ pub(super) fn rows() -> Vec<Case> {
             cut.next(async || control.expired().await).await;
             let context = Context::detached(SECOND);
             cut.next(async || context.cancelled().await).await;
-            cut.next(async || run_blocking(sleep(SECOND)).await).await;
         }),
         row("run_blocking_method", async |_, cut| {
             cut.next(async || run_blocking_method(1, sleep(SECOND)).await).await;

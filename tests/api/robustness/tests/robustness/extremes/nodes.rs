@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use macula::Faults;
-use macula::rpc::admission::{Entry, Gate, hold_time};
+use macula::rpc::admission::{Admission, Flow, Gate, hold_time};
 use macula::rpc::{CallControl, CallCounts, DeadlineBudget, StartInput};
 use nebula::nodes::RelayLimits;
 use nebula::testing::ms;
@@ -204,9 +204,15 @@ pub(super) fn rows() -> Vec<Case> {
             for gate in
                 [Gate::within(&outer, x.size(), x.size()), Gate::adaptive(x.size(), x.size())]
             {
-                let first = gate.enter();
-                assert_matches!(first, Entry::Admitted(_));
-                assert_eq!(matches!(gate.enter(), Entry::Admitted(_)), x == Extreme::Max);
+                let first = gate.admit(|| (Flow::default(), Duration::ZERO));
+                assert_matches!(first, Admission::Admitted(_));
+                assert_eq!(
+                    matches!(
+                        gate.admit(|| (Flow::default(), Duration::ZERO)),
+                        Admission::Admitted(_)
+                    ),
+                    x == Extreme::Max
+                );
             }
             Ok(())
         }),
@@ -221,7 +227,7 @@ pub(super) fn rows() -> Vec<Case> {
                 sleep(2 * SECOND).await;
             };
             tokio::select! {
-                response = w.web.mesh().open_to(w.db.id(), request, Some(start)) => {
+                response = w.web.mesh().open_vectored(w.db.id(), request, Vec::new(), Some(start)) => {
                     Ok(response.result.map(drop)?)
                 }
                 () = limit => Err("still waiting".into()),
