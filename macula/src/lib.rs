@@ -40,7 +40,7 @@
 
 #![cfg_attr(not(test), warn(clippy::let_underscore_must_use, clippy::unused_result_ok))]
 // The lower layers have a few accessors and wire types that only the optional parts use.
-#![cfg_attr(not(feature = "fleets"), allow(dead_code))]
+#![cfg_attr(not(feature = "fleets"), allow(dead_code, unused_imports))]
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
 #[cfg(test)]

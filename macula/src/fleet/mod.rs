@@ -41,7 +41,6 @@ use crate::mesh::join::DiscoverySources;
 use crate::mesh::peers::fleet_hook::FleetHook;
 use crate::mesh::{HUB, Mesh};
 use crate::rpc::channel::Channel;
-pub use crate::rpc::signed::NodeClock;
 use crate::transport::link::{LaneStream, PeerLink};
 use crate::wire::FleetMessage;
 

@@ -38,7 +38,6 @@ use super::base::reporter::Reporter;
 use super::gossip::members::MemberTracker;
 use super::own_record::RecordPublisher;
 use crate::directory::{NodeRecord, NodeStatus};
-use crate::identity::NodeId;
 use crate::incidents::IncidentKind;
 use crate::membership::{MembershipInput, MembershipOutput};
 use crate::rpc::channel::Channel;

@@ -488,6 +488,7 @@ impl CallControl {
         self.0.state.lock().reply_headers.abandon_body();
     }
 
+    /// Removes all headers that have been set for the reply.
     pub fn clear_reply_headers(&self) {
         self.0.state.lock().reply_headers.clear();
     }

@@ -54,7 +54,7 @@ pub use service::{
     Answer, Caller, Handled, Handler, HandlerError, HandlerFuture, Incoming, LEAF_DENIAL, Method,
     Service,
 };
-pub use signed::Origin;
+pub use signed::{NodeClock, Origin};
 pub use streaming_call::{CallInput, ReplyItems, StartInput};
 
 /// A request to one node.

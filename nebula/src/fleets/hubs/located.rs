@@ -5,8 +5,9 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use macula::Mesh;
-use macula::fleet::{Address, Batches, NodeClock, Recipient};
+use macula::fleet::{Address, Batches, Recipient};
 use macula::identity::NodeId;
+use macula::rpc::NodeClock;
 use tokio::time::Instant;
 
 use super::protocol::{Filter, Listed, Listing, Lookup, NodeKind};
