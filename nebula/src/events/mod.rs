@@ -20,6 +20,7 @@ mod outcomes;
 pub(crate) mod publishing;
 #[cfg(feature = "json")]
 mod raw;
+#[cfg(feature = "fleets")]
 pub(crate) mod relay;
 mod retained;
 mod shutdown;

@@ -6,9 +6,11 @@ use futures_util::future::join_all;
 use tokio::time::timeout;
 
 use super::groups::sender::draining_workers;
+#[cfg(feature = "fleets")]
 use super::leaves::held;
 use super::publishing::logic::subscribing_nodes::split_group_service;
 use super::publishing::receivers::load_subscribing_nodes;
+#[cfg(feature = "fleets")]
 use super::relay::backlog;
 use super::subscribing::gaps;
 use super::topic::Topic;
@@ -58,13 +60,18 @@ pub(crate) async fn close(node: &Node) -> Option<Error> {
 
     // A hub first forwards the upload sessions and the group queues of its leaves.
     super::leaves::session::hand_over(node).await;
+    #[cfg(feature = "fleets")]
     let unconfirmed = backlog::pass_to_hubs(node).await;
 
     let flushed = wait_for_outboxes(node, |_, outbox| outbox.is_idle());
     let is_flushed = timeout(node.remaining_grace().max(MIN_FLUSH_TIME), flushed).await.is_ok();
     // A hub then forwards what the flush has left, and a leaf sends the events that it holds.
+    #[cfg(feature = "fleets")]
     let lost = unconfirmed + backlog::pass_on_rest(node).await;
+    #[cfg(feature = "fleets")]
     held::flush(node, MIN_FLUSH_TIME).await;
+    #[cfg(not(feature = "fleets"))]
+    let lost = 0;
 
     if !is_flushed || lost > 0 {
         for topic in topics.published() {

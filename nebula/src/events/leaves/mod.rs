@@ -17,17 +17,24 @@
 //! has queued it, or else the leaf (`held.rs`). A hub that stops forwards its queues.
 //! After an interrupted upload, the leaf asks whether the hub has queued it (`session.rs`).
 //!
+//! Without the feature `fleets`, only the side of members is used, and the tasks of leaves and of
+//! hubs are not compiled.
+//!
 //! The decisions of a leaf are in `logic/uploader.rs` and `logic/follower.rs`.
 
+#[cfg(feature = "fleets")]
 pub(crate) mod held;
 pub(crate) mod logic;
 pub(crate) mod logs;
+#[cfg(feature = "fleets")]
 pub(crate) mod push;
 pub(crate) mod receive;
 pub(crate) mod replicate;
 pub(crate) mod session;
+#[cfg(feature = "fleets")]
 pub(crate) mod subscription;
 pub(crate) mod upkeep;
+#[cfg(feature = "fleets")]
 pub(crate) mod upload;
 
 use std::sync::Arc;
@@ -37,12 +44,11 @@ use bytes::Bytes;
 use futures_util::FutureExt as _;
 use macula::HUB;
 use macula::Mesh;
-use macula::fleet::hub_request;
 use macula::identity::NodeId;
 use macula::rpc::admission::Gate;
 use macula::rpc::{
-    Answer, DeadlineBudget, Handler, HandlerError, HandlerFuture, Incoming, Method, RpcError,
-    Service,
+    Answer, DeadlineBudget, Handler, HandlerError, HandlerFuture, Incoming, Method, Request,
+    RpcError, Service,
 };
 use nebula_util::fnv::method_id;
 use nebula_util::wait::deadline_after;
@@ -54,6 +60,7 @@ use super::wire::leaf_protocol::Millis;
 use crate::node::Node;
 use logic::retry::BACKOFF;
 pub(crate) use logic::retry::permanent_error;
+#[cfg(feature = "fleets")]
 pub(crate) use push::report_positions;
 
 pub(crate) const APPEND: u64 = method_id(HUB, "append");
@@ -151,11 +158,11 @@ pub(crate) async fn call<R: DeserializeOwned>(
     request: &impl Serialize,
 ) -> Result<R, RpcError> {
     let body = postcard::to_vec(request).map_err(|e| RpcError::Malformed(e.to_string()))?;
-    let is_leaf_link = mesh.is_via_hub() || mesh.leaf(&to).is_some();
+    let is_leaf_link = mesh.is_via_hub() || mesh.is_attached(&to);
     let min_rate = if is_leaf_link { MIN_LEAF_BYTES_PER_SECOND } else { MIN_BYTES_PER_SECOND };
     let timeout = CALL_TIMEOUT + Duration::from_secs((body.len() / min_rate) as u64);
     let mut request =
-        hub_request(method, body.into(), DeadlineBudget::fixed(deadline_after(timeout)));
+        Request::new(method, [0; 8], body.into(), DeadlineBudget::fixed(deadline_after(timeout)));
     // The pacer has charged these before they are sent.
     request.is_paced = matches!(method, UPLOAD | CONFIRM | ENQUEUE);
     let reply = Box::pin(mesh.call_to(to, request)).await.result?;

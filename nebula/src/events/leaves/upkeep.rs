@@ -147,6 +147,7 @@ impl Receivers {
     }
 
     /// Pings the members in the view that have this service, and yields whether each has answered.
+    #[cfg(feature = "fleets")]
     pub(crate) fn ping(node: &Node, service: &str, timeout: Duration) -> impl Stream<Item = bool> {
         let deadline = Instant::now() + timeout;
         let view = node.mesh().view();

@@ -14,6 +14,7 @@ use super::span::{begin_span, end_span};
 use crate::contract::context::trace::TraceContext;
 use crate::events::error::{NotReceived, PublishError};
 use crate::events::event::SharedEvent;
+#[cfg(feature = "fleets")]
 use crate::events::leaves::held::hold;
 use crate::events::outcomes::logic::receipt::{DeliveryOutcome, EventDestination};
 use crate::events::topic::logic::outbox::{
@@ -78,13 +79,16 @@ impl PendingPublish {
         };
 
         self.wait_for_subscribers(&outgoing.key, deadline).await?;
+        #[cfg_attr(not(feature = "fleets"), expect(unused_variables))]
         let uploaded = outgoing.cbor.as_ref().filter(|_| self.topic.is_via_hub).cloned();
         let queued = self.wait_for_capacity(outgoing, trace, deadline).await?;
         let published = queued.published;
+        #[cfg_attr(not(feature = "fleets"), expect(unused_variables))]
         let absent_groups = self.wait_for_receipts(queued, deadline).await?;
 
         // A leaf holds the event for the groups that lack it. It does so only on success, because
         // after an error it is up to the publisher to repeat the event.
+        #[cfg(feature = "fleets")]
         for group in absent_groups {
             hold(node, &self.topic, &group, uploaded.as_slice());
         }

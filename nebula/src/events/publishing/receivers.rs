@@ -19,6 +19,7 @@ use super::logic::subscribing_nodes::{
 use super::sender::{Recipient, send_events};
 use super::service::PublisherService;
 use crate::events::groups::sender::{dispatch_to_workers, draining_workers};
+#[cfg(feature = "fleets")]
 use crate::events::leaves::held;
 use crate::events::outcomes::logic::receipt::EventDestination;
 use crate::events::retained::invalidation::{
@@ -45,6 +46,7 @@ pub(crate) async fn start_publishing(
     }
 
     // This node is a leaf.
+    #[cfg(feature = "fleets")]
     if topic.is_via_hub {
         if !std::mem::replace(&mut *is_publishing, true) {
             held::serve(&node);

@@ -53,7 +53,9 @@ pub(crate) fn register(
         authorized.map_err(|denial| SubscribeError::Denied(denial.to_string().into()))?;
 
         let topics = Topics::for_node(node);
+        #[cfg_attr(not(feature = "fleets"), expect(unused_mut))]
         let mut registration = SubscriptionGuard::new(&topic, node, subscriber)?;
+        #[cfg(feature = "fleets")]
         if topic.is_via_hub {
             let task =
                 leaves::subscription::subscribe(node, &topic, &registration.subscriber).await?;
