@@ -64,11 +64,9 @@ pub(super) fn rows() -> Vec<Case> {
         row("NodeBuilder::grace", [STILL_IN_FLIGHT, WORKS], async |w, x| {
             run_node(w, w.builder(1).grace(x.time())).await
         }),
-        row(
-            "NodeBuilder::bootstrap_timeout Settings::bootstrap_timeout",
-            [WORKS; 2],
-            async |w, x| run_node(w, w.builder(1).bootstrap_timeout(x.time())).await,
-        ),
+        row("NodeBuilder::bootstrap_timeout", [WORKS; 2], async |w, x| {
+            run_node(w, w.builder(1).bootstrap_timeout(x.time())).await
+        }),
         row("NodeBuilder::join_timeout NodeBuilder::max_extensions", [WORKS; 2], async |w, x| {
             run_node(w, w.builder(1).join_timeout(x.time()).max_extensions(x.u32())).await
         }),
@@ -146,7 +144,7 @@ pub(super) fn rows() -> Vec<Case> {
             with_file(w, &keys, &x.pick(0, i64::MAX).to_string()).await
         }),
         row(
-            "Settings::join_timeout Mesh::answering Mesh::first_to_answer Mesh::refresh \
+            "Mesh::answering Mesh::first_to_answer Mesh::refresh \
              Mesh::limit_wait_for_lost_peers Mesh::shutdown Mesh::was_denied",
             [WORKS; 2],
             async |w, x| {
