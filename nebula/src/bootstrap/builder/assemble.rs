@@ -156,7 +156,7 @@ impl NodeParts {
             if self.settings.via_hub { ClusterAccess::Proxied } else { ClusterAccess::Direct };
         let live = Arc::new(LiveCluster::new(access));
         live.refresh(&mesh, &self.callers);
-        let history = Arc::new(NodeHistory::new(&live));
+        let history = Arc::new(NodeHistory::default());
         let seed = self.settings.random_seed.unwrap_or_else(rand::random);
         let routers = Routers::new(self.settings.overload_protection, seed, Instant::now());
 
@@ -164,7 +164,7 @@ impl NodeParts {
 
         let changes = watch::Sender::new(());
         let local_services_changed = changes.subscribe();
-        let server = self.serving_node(&mesh, &live, &history, changes);
+        let server = self.serving_node(&mesh, &live, changes);
 
         let Self { settings, slots, contracts, dropped_fields, work, topology, proxies, .. } = self;
         let tags = settings.mesh.tags.iter().map(|tag| tag.as_str().into()).collect();
@@ -256,13 +256,11 @@ impl NodeParts {
         &self,
         mesh: &Mesh,
         live: &Arc<LiveCluster>,
-        history: &NodeHistory,
         changes: watch::Sender<()>,
     ) -> Arc<ServingNode> {
         let server = Arc::new(ServingNode {
             mesh: mesh.clone(),
             live: Arc::clone(live),
-            started_at: history.started_at,
             slots: Arc::clone(&self.slots),
             contracts: Arc::clone(&self.contracts),
             dropped_fields: Arc::clone(&self.dropped_fields),
