@@ -434,6 +434,5 @@ mod tests {
         assert_eq!(USERS.at(2).unwrap().wire_id(), PUT.wire_id());
         assert!(USERS.at(1).is_none());
         assert_eq!(USERS.by_index(|method| method.default_timeout())[..2], [None, None]);
-        assert!(USERS.find(0).is_none());
     }
 }

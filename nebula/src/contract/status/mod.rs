@@ -15,7 +15,7 @@
 //! Limits: a code has at most 64 bytes. The wire format has at most 4 KiB, and longer statuses are
 //! truncated.
 
-pub(crate) mod bytes;
+mod bytes;
 pub(crate) mod into;
 pub(crate) mod optional;
 #[cfg(feature = "axum")]

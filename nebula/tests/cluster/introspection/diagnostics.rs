@@ -121,10 +121,10 @@ async fn hidden_node_calls_services_and_watches_events_without_a_trace() {
     assert_eq!(work.echo("to all".into()).all().await.unwrap().len(), 2);
     let routes = tool.cluster().routes();
     assert_eq!(
-        routes.nodes().iter().map(|node| &*node.name).collect::<Vec<_>>(),
+        routes.nodes.iter().map(|node| &*node.name).collect::<Vec<_>>(),
         ["other", "server"]
     );
-    assert!(routes.methods().iter().all(|route| route.service == "Work"), "{routes}");
+    assert!(routes.methods.iter().all(|route| route.service == "Work"), "{routes}");
 
     let mut said = tool.cluster().watch_events("Said", Some("lobby"));
     let mut ticks = tool.cluster().watch_events("Tick", None);

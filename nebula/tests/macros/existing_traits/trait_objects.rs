@@ -90,9 +90,7 @@ async fn multicast_works_with_borrowed_arguments_and_foreign_errors() {
         nodes.push(realm.node(name).serve(service).start().await.unwrap());
     }
     let mut providers = nodes[0].cluster().watch(|cluster| cluster.instances("Users").len());
-    while providers.now() < 3 {
-        providers.changed().await.unwrap();
-    }
+    while providers.changed().await.unwrap() < 3 {}
     let users = UsersClient::new(&nodes[0]);
     let all = users.find("ada").all().await.unwrap();
     let results = all.iter().map(|entry| entry.result.as_ref().map_err(ToString::to_string));

@@ -3,6 +3,7 @@
 use proptest::prelude::*;
 
 use super::*;
+use crate::contract::status::bytes::{MAX_BYTES, MalformedStatus};
 
 #[test]
 fn from_bytes_rejects_malformed_input() {

@@ -138,5 +138,5 @@ pub(super) const UNRELATED: &[(&str, &str)] = &[
         "reports and descriptions",
     ),
     ("Gateway::* Tool::*", "the routes and formats of the HTTP API"),
-    ("CallError::* Status::* StickyKey::*", "values and queries"),
+    ("CallError::* Status::*", "values and queries"),
 ];
