@@ -16,8 +16,7 @@ use std::time::Duration;
 use axum::extract::{Request, State};
 use axum::response::Response;
 use futures_util::{StreamExt as _, TryStreamExt as _};
-use nebula::call::Executed;
-use nebula::call::KEY_HEADER;
+use nebula::call::{Executed, KEY_HEADER};
 use nebula::extend::NodeExt as _;
 use nebula::nodes::{MethodDescription, ServiceDescription};
 use nebula::{Node, Status};
@@ -26,8 +25,7 @@ use serde_json::value::RawValue;
 use crate::descriptions::{DESCRIBE_TIMEOUT, DescriptionCache, SCHEMAS_TIMEOUT};
 use crate::redaction::Redactor;
 use crate::request::{AuthorizedRequest, CallSpan, RequestReader, invalid_json};
-use crate::response;
-use crate::response::{CallFailure, ItemStream, json_response};
+use crate::response::{self, CallFailure, ItemStream, json_response};
 
 /// Cap on the client's timeout while the method has no description.
 const MAX_UNDESCRIBED_TIMEOUT: Duration = Duration::from_secs(5);

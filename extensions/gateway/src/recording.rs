@@ -13,8 +13,7 @@ use axum::middleware::Next;
 use axum::response::Response;
 use nebula::Status;
 use nebula::call::TraceContext;
-use nebula::extend::work::TRACEPARENT_HEADER;
-use nebula::extend::work::{WorkMeter, WorkOutcome, WorkStart, new_trace};
+use nebula::extend::work::{TRACEPARENT_HEADER, WorkMeter, WorkOutcome, WorkStart, new_trace};
 use tracing::Instrument as _;
 
 use crate::wire_keys::{TRACE_HEADER, TRACE_ID_HEADER};

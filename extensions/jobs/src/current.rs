@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use nebula::Context;
-use nebula::extend::jobs::JOB_HEADER;
+use nebula::extend::jobs::{JOB_HEADER, clear_reply_headers};
 use nebula::server::ReplyHeaderError;
 
 use crate::id::JobId;
@@ -96,7 +96,7 @@ impl<'a> CurrentJob<'a> {
         let mut sent = self.cx.reply_header(JOB_HEADER, decision);
         // The decision takes priority over the handler's other reply headers.
         if let Err(ReplyHeaderError::Bounds(_)) = sent {
-            nebula::extend::jobs::clear_reply_headers(&self.cx);
+            clear_reply_headers(self.cx);
             sent = self.cx.reply_header(JOB_HEADER, decision);
         }
 

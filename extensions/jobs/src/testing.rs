@@ -35,8 +35,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use nebula::call::Idempotent;
-use nebula::call::{KEY_HEADER, StoreError, StoredCall};
+use nebula::call::{Idempotent, KEY_HEADER, StoreError, StoredCall};
 use nebula::codec::{self, Format};
 use nebula::extend::util::Mutex;
 use nebula::{Call, Node};

@@ -27,8 +27,7 @@ use crate::membership::bootstrap::bootstrap_and_watch;
 use crate::membership::change::change_voters;
 use crate::membership::duplicates::watch_for_duplicates;
 use crate::peers::exchange::{ChangeRefused, VoterChange, VoterExchange, VoterInfo};
-use crate::raft::store;
-use crate::raft::store::{TableStore, VoterLogStore};
+use crate::raft::store::{self, TableStore, VoterLogStore};
 use crate::raft::types::LogId;
 use crate::wire_keys::ID_METADATA;
 

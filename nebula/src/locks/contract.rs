@@ -1,5 +1,5 @@
 //! The lock service of the Raft voters, which `nebula-voter` implements, and the constants that
-//! both sides share. Not a public or stable API.
+//! both sides share.
 //!
 //! A node opens one session with the Raft leader, renews it periodically, and requests each lock as
 //! a claim in that session. If the session expires, all its locks are released. The node stops

@@ -8,8 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use nebula::call::Idempotent;
-use nebula::call::{StoreError, StoredCall};
+use nebula::call::{Idempotent, StoreError, StoredCall};
 use nebula::{Call, Node, Service, ServiceHandle};
 
 use crate::admin::SERVICE_PREFIX;

@@ -1,7 +1,6 @@
 //! Admin operations that inspect and change jobs.
 
-use nebula::call::StoredCall;
-use nebula::call::TraceContext;
+use nebula::call::{StoredCall, TraceContext};
 use nebula::codec::{self, Format};
 use nebula::extend::work::TRACEPARENT_HEADER;
 

@@ -5,8 +5,7 @@
 use std::time::Duration;
 
 use nebula::CallError;
-use nebula::call::Executed;
-use nebula::call::{KEY_HEADER, Outcome as CallOutcome, StoredCall};
+use nebula::call::{Executed, KEY_HEADER, Outcome as CallOutcome, StoredCall};
 use nebula::extend::util::backoff::{Backoff, jitter};
 
 use super::isolation;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use std::mem::DropGuard;
 
 use nebula::extend::util::Mutex;
 use tokio_util::sync::CancellationToken;
@@ -13,12 +14,6 @@ type Key = (String, String);
 
 #[derive(Default)]
 pub(super) struct PolledKeys(Mutex<BTreeMap<Key, CancellationToken>>);
-
-/// Wakes the other requests with the key on drop.
-pub(super) struct PollGuard<'a> {
-    keys: &'a PolledKeys,
-    key: Option<Key>,
-}
 
 /// A request with several jobs does not know which key is locked, so it polls only for itself.
 fn only_key(jobs: &[NewJob]) -> Option<Key> {
@@ -33,22 +28,20 @@ impl PolledKeys {
         self.0.lock().get(&key).cloned()
     }
 
-    /// Returns `None` if another request polls for the same key.
-    pub(super) fn try_start_polling(&self, jobs: &[NewJob]) -> Option<PollGuard<'_>> {
+    /// Returns a guard that wakes the other requests with the key on drop, or `None` if another
+    /// request polls for the same key.
+    pub(super) fn try_start_polling(&self, jobs: &[NewJob]) -> Option<impl Drop + Send> {
         let key = only_key(jobs);
         if let Some(key) = &key {
             let mut keys = self.0.lock();
             let Entry::Vacant(entry) = keys.entry(key.clone()) else { return None };
             entry.insert(CancellationToken::new());
         }
-        Some(PollGuard { keys: self, key })
-    }
-}
 
-impl Drop for PollGuard<'_> {
-    fn drop(&mut self) {
-        if let Some(done) = self.key.as_ref().and_then(|key| self.keys.0.lock().remove(key)) {
-            done.cancel();
-        }
+        Some(DropGuard::new(key, |key| {
+            if let Some(done) = key.and_then(|key| self.0.lock().remove(&key)) {
+                done.cancel();
+            }
+        }))
     }
 }

@@ -13,9 +13,8 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
-use nebula::extend::util::Discard as _;
-use nebula::extend::util::Mutex;
 use nebula::extend::util::backoff::Backoff;
+use nebula::extend::util::{Discard as _, Mutex};
 use nebula::{Node, event};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, mpsc, oneshot};

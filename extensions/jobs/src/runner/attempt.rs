@@ -14,15 +14,13 @@ use std::task::Poll;
 use std::time::{Duration, SystemTime};
 
 use futures_util::FutureExt as _;
-use nebula::call::StoredCall;
-use nebula::call::TraceContext;
+use nebula::call::{StoredCall, TraceContext};
 use nebula::codec::{self, Format};
 use nebula::extend::NodeExt as _;
 use nebula::extend::directory::NodeStatus;
-use nebula::extend::jobs::JOB_HEADER;
+use nebula::extend::jobs::{JOB_HEADER, limits_on, make_with_headers, timeout_on};
 use nebula::extend::util::Discard as _;
-use nebula::extend::work::TRACEPARENT_HEADER;
-use nebula::extend::work::{WorkOutcome, WorkStart};
+use nebula::extend::work::{TRACEPARENT_HEADER, WorkOutcome, WorkStart};
 use nebula::{CallError, Node};
 use tokio::time::Instant;
 use tracing::Instrument as _;
@@ -54,8 +52,7 @@ impl Attempt {
     pub(super) async fn run(mut self, runner: &Runner) -> FinishedAttempt {
         let queue = &*runner.queue;
         let call = codec::decode::<StoredCall>(&std::mem::take(&mut self.job.call), Format::Cbor);
-        let limits =
-            call.as_ref().ok().map(|call| nebula::extend::jobs::limits_on(&queue.node, call));
+        let limits = call.as_ref().ok().map(|call| limits_on(&queue.node, call));
         let allows_more_claims = runner.scheduler.lock().record_started(&self.slot, limits);
         if allows_more_claims {
             runner.has_capacity.notify_one();
@@ -168,12 +165,7 @@ impl Attempt {
         let trace = trace.map(|trace| trace.to_string());
         let mut headers = vec![(JOB_HEADER, job_header.as_str())];
         headers.extend(trace.as_deref().map(|trace| (TRACEPARENT_HEADER, trace)));
-        let mut response = pin!(nebula::extend::jobs::make_with_headers(
-            node,
-            call,
-            nebula::extend::jobs::timeout_on(node, call),
-            &headers
-        ));
+        let mut response = pin!(make_with_headers(node, call, timeout_on(node, call), &headers));
 
         // Many calls finish in their first poll, and need no timer.
         let first_poll = std::future::poll_fn(|cx| Poll::Ready(response.as_mut().poll(cx))).await;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use nebula::Node;
 use nebula::extend::NodeExt as _;
-use nebula::extend::jobs::ConcurrencyLimits;
+use nebula::extend::jobs::{ConcurrencyLimits, spare_concurrency};
 use nebula::extend::util::Discard as _;
 use nebula::trust::access::Permission;
 use tokio::sync::mpsc;
@@ -34,7 +34,7 @@ impl Providers for Node {
 
     fn spare_capacity(&self, method: &str) -> Option<ConcurrencyLimits> {
         let (service, method) = method.rsplit_once('.')?;
-        nebula::extend::jobs::spare_concurrency(self, service, method)
+        spare_concurrency(self, service, method)
     }
 }
 

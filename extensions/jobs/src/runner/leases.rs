@@ -8,8 +8,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use nebula::extend::util::Discard as _;
-use nebula::extend::util::Mutex;
+use nebula::extend::util::{Discard as _, Mutex};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 

@@ -9,8 +9,7 @@ use crate::disqualification::Disqualification;
 use crate::engine::role::VoterRole;
 use crate::engine::{VoterEngine, voter_names};
 use crate::peers::directory::discovered_voters;
-use crate::peers::exchange::is_majority;
-use crate::peers::exchange::{VoterHealth, VoterInfo};
+use crate::peers::exchange::{VoterHealth, VoterInfo, is_majority};
 
 impl VoterEngine {
     /// Returns this voter's `VoterInfo`, without the bootstrap voter list.

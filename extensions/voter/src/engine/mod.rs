@@ -13,8 +13,7 @@ use std::sync::{Arc, OnceLock};
 
 use nebula::Node;
 use nebula::extend::locks::{NotLeading, SessionId};
-use nebula::extend::util::Discard as _;
-use nebula::extend::util::Mutex;
+use nebula::extend::util::{Discard as _, Mutex};
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::{Config, ReadPolicy};
 use tokio::sync::{Notify, mpsc, oneshot, watch};

@@ -10,8 +10,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use nebula::extend::util::Discard as _;
-use nebula::extend::util::Mutex;
+use nebula::extend::util::{Discard as _, Mutex};
 use openraft::async_runtime::WatchReceiver as _;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};

@@ -3,8 +3,7 @@
 
 use std::time::Duration;
 
-use nebula::extend::locks::EXPIRES_AFTER;
-use nebula::extend::locks::time_of_day;
+use nebula::extend::locks::{EXPIRES_AFTER, time_of_day};
 use nebula::extend::util::Discard as _;
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::{Instant as _, ServerState};

@@ -2,8 +2,7 @@
 //! [`DiskFile`].
 
 use std::fs::{File, OpenOptions};
-use std::io;
-use std::io::{Read as _, Seek as _, SeekFrom, Write as _};
+use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 

@@ -1,7 +1,6 @@
 //! Compaction, and recovery after crashes and corruption.
 
-use std::assert_matches;
-use std::fs;
+use std::{assert_matches, fs};
 
 use super::format::{HEADER_BYTES, MAGIC, encode_record, recover};
 use super::*;

@@ -5,8 +5,7 @@ use std::io::{self, ErrorKind};
 use std::sync::Arc;
 use std::time::Duration;
 
-use nebula::extend::util::Discard as _;
-use nebula::extend::util::Mutex;
+use nebula::extend::util::{Discard as _, Mutex};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;

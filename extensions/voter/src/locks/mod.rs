@@ -7,10 +7,9 @@ use std::time::Duration;
 
 use nebula::Context;
 use nebula::extend::NodeExt as _;
-use nebula::extend::locks::time_of_day;
 use nebula::extend::locks::{
     Claim, ClaimState, HeldLockInfo, JobRun, LockHolder, LockVoters, MAX_COUNT, MAX_WAIT,
-    NAME_HEADER, NotLeading, SINGLETON_HEADER, SessionId,
+    NAME_HEADER, NotLeading, SINGLETON_HEADER, SessionId, time_of_day,
 };
 use nebula::extend::util::Mutex;
 use nebula::trust::access::Permission;

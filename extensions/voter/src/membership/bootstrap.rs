@@ -19,8 +19,7 @@ use crate::engine::VoterEngine;
 use crate::journal::writer::JournalWriter;
 use crate::membership::older_group::OlderGroup;
 use crate::peers::directory::describe_voters;
-use crate::peers::exchange::format_names;
-use crate::peers::exchange::{SERVICE, VoterInfo};
+use crate::peers::exchange::{SERVICE, VoterInfo, format_names};
 
 /// How often to poll the other voters: before bootstrap, and (`WATCH_INTERVAL`) after it.
 const BOOTSTRAP_POLL_INTERVAL: Duration = Duration::from_millis(200);

@@ -20,9 +20,9 @@ use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use crate::engine::VoterEngine;
 use crate::peers::directory::{announced_id, describe_voters, discovered_voters, voter_id_on_node};
-use crate::peers::exchange::format_names;
-use crate::peers::exchange::is_majority;
-use crate::peers::exchange::{ChangeRefused, EARLY_REJECTION_WINDOW, VoterChange};
+use crate::peers::exchange::{
+    ChangeRefused, EARLY_REJECTION_WINDOW, VoterChange, format_names, is_majority,
+};
 use crate::raft::types::{Batch, VoterTypes};
 
 /// Timeout for new voters to catch up on the log.

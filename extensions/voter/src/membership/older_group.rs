@@ -10,8 +10,7 @@ use std::time::Duration;
 
 use nebula::extend::locks::EXPIRES_AFTER;
 
-use crate::peers::exchange::VoterInfo;
-use crate::peers::exchange::format_names;
+use crate::peers::exchange::{VoterInfo, format_names};
 
 /// How long a voter that resumes from a stall may report a leader that it has lost.
 const STALE_ROLE_WINDOW: Duration = Duration::from_millis(1500);

@@ -8,8 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use nebula::extend::locks::EXPIRES_AFTER;
-use nebula::extend::locks::time_of_day;
+use nebula::extend::locks::{EXPIRES_AFTER, time_of_day};
 use openraft::async_runtime::WatchReceiver as _;
 use tokio::time::{Instant, sleep};
 

@@ -9,10 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use nebula::Node;
-use nebula::extend::util::Discard as _;
-use nebula::extend::util::Mutex;
-use nebula::nodes::NodeId;
-use nebula::nodes::ServiceInstance;
+use nebula::extend::util::{Discard as _, Mutex};
+use nebula::nodes::{NodeId, ServiceInstance};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{Backoff, RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{

@@ -1,7 +1,7 @@
 //! `openraft` storage for a voter: the Raft log, the vote and the lock table.
 //!
-//! The state is small, so all of it is kept in memory and [written](crate::journal::writer) to the journal
-//! sequentially. A failed write stops the voter, because the on-disk state is then unknown.
+//! The state is small, so all of it is kept in memory and [written](crate::journal::writer) to the
+//! journal sequentially. A failed write stops the voter, because the on-disk state is then unknown.
 
 mod format;
 
@@ -21,8 +21,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use self::format::{StoredEntry, StoredLogId, StoredSnapshot, StoredVote};
-use crate::disqualification;
-use crate::disqualification::Disqualification;
+use crate::disqualification::{self, Disqualification};
 use crate::journal::disk::JournalDisk;
 use crate::journal::writer::JournalWriter;
 use crate::journal::{Change, Journal};

@@ -13,8 +13,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::journal::Journal;
 use crate::journal::writer::JournalWriter;
-use crate::raft::store;
-use crate::raft::store::{TableStore, VoterLogStore};
+use crate::raft::store::{self, TableStore, VoterLogStore};
 use crate::raft::types::commands;
 use crate::state_machine::table::{Command, LockTable};
 use crate::tests::forgetful_disk::SimulatedDisk;

@@ -22,8 +22,7 @@ use tokio_postgres::error::SqlState;
 use tokio_postgres::types::Type;
 
 use super::connection::Connection;
-use super::integrity;
-use super::integrity::{Fence, incomplete_message};
+use super::integrity::{self, Fence, incomplete_message};
 use super::single_row;
 use crate::error::JobsError;
 use crate::migration::{Mode, catalog, step_sql};

@@ -3,13 +3,13 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use nebula::extend::util::text;
 use tokio_postgres::Config;
 use tokio_postgres::config::{Host, TargetSessionAttrs};
 
 use super::password;
 use super::ssl_params::{Connector, Encryption, SslParams};
-use super::url;
-use super::url::{PARAMETERS, Parameters, take};
+use super::url::{self, PARAMETERS, Parameters, take};
 
 /// Connect timeout per host, unless the URL sets `connect_timeout`.
 const HOST_CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -76,7 +76,7 @@ impl Target {
     /// As in libpq, a file that cannot be read is skipped, because the server may need no password.
     pub(super) fn password_from_file(&self) -> Option<String> {
         let bytes = std::fs::read(self.password_file.as_ref()?).ok()?;
-        let text = nebula::extend::util::text::decode(&bytes).ok()?;
+        let text = text::decode(&bytes).ok()?;
         let user = self.config.get_user().unwrap_or_default();
         let database = self.config.get_dbname().unwrap_or(user);
 

@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use nebula::extend::util::text;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{self, CryptoProvider};
@@ -56,8 +57,7 @@ fn read<T: PemObject>(parameter: &str, path: &Path) -> Result<Vec<T>, String> {
     let read_error =
         |reason: String| format!("cannot read `{parameter}` {}: {reason}", path.display());
     let bytes = std::fs::read(path).map_err(|error| read_error(error.to_string()))?;
-    let text = nebula::extend::util::text::decode(&bytes)
-        .map_err(|error| read_error(error.to_string()))?;
+    let text = text::decode(&bytes).map_err(|error| read_error(error.to_string()))?;
     match T::pem_slice_iter(text.as_bytes()).collect::<Result<Vec<T>, _>>() {
         Ok(items) if items.is_empty() => Err(read_error("expected an unencrypted PEM file".into())),
         items => items.map_err(|error| read_error(error.to_string())),

@@ -29,7 +29,7 @@ const NOT_SETTINGS: &str = "ConcurrencyLimits::method ConcurrencyLimits::service
     Gate::flow EventSet::insert EventSet::remove EventSet::first OpaqueEvents::begin_import \
     OpaqueEvents::skip_to OpaqueEvents::report_group_loss EventSet::contains \
     NodeRecord::resync_phase NodeRecord::standing \
-    Permit::observe Lease::new Lease::is_held Lease::remaining Lease::renew Method::new \
+    Permit::observe Method::new \
     Service::started View::providers View::provider_list \
     Request::new NodeBuilder::random_seed MemoryNetwork::new Cluster::new run \
     Leaf::is_open Leaf::types_key NodeClock::new hub_request run_blocking_method \

@@ -10,9 +10,8 @@ use tokio_postgres::types::Type;
 use super::{Migrator, NOT_AUTOMATIC, NOT_OWNER, Progress, REPLICATED, Stage, Step};
 use crate::error::JobsError;
 use crate::migration::CURRENT_FORMAT;
-use crate::migration::catalog;
 use crate::migration::catalog::{
-    CLAIM_SOURCE, HAS_CRON_COLUMNS, HAS_FAIR_COLUMNS, NEXT_INDEX_STATEMENT,
+    self, CLAIM_SOURCE, HAS_CRON_COLUMNS, HAS_FAIR_COLUMNS, NEXT_INDEX_STATEMENT,
 };
 use crate::store::postgres::connection::Connection;
 use crate::store::postgres::integrity::{Fence, FenceFor, Integrity, SERVER_START, incomplete};
