@@ -38,8 +38,6 @@ pub(crate) struct PeriodicNodeMetrics {
     unreachable: Level,
     /// Registered only on a node with a certificate.
     certificate_expiry: Option<Level>,
-    /// The attached leaves and their maximum. Registered only on a hub.
-    hub: Option<[Level; 2]>,
     warnings: Vec<(IncidentKind, Level)>,
     /// Sent bytes and messages, by kind.
     sent: [[Counter; 2]; 3],
@@ -76,7 +74,6 @@ impl PeriodicNodeMetrics {
             link_failures: counter!("nebula_link_failures_total", "node" => node.to_owned()),
             dials: counter!("nebula_dials_total", "node" => node.to_owned()),
             certificate_expiry: None,
-            hub: None,
             rejected_calls: BTreeMap::new(),
             services: Levels::new(),
             quorums: Levels::new(),
@@ -104,15 +101,6 @@ impl PeriodicNodeMetrics {
             };
             let register = || level("nebula_certificate_expiry_seconds", node);
             self.certificate_expiry.get_or_insert_with(register).0.set(seconds);
-        }
-
-        if self.hub.is_some() || mesh.accepts_leaves() {
-            let register =
-                || ["nebula_hub_leaves", "nebula_hub_capacity"].map(|name| level(name, node));
-            let [leaves, capacity] = self.hub.get_or_insert_with(register);
-            let (attached, max) = mesh.leaf_count();
-            leaves.set(attached);
-            capacity.set(if mesh.accepts_leaves() { max } else { 0 });
         }
 
         let incidents = mesh.incidents();
