@@ -1,10 +1,11 @@
 use std::io;
 use std::net::SocketAddr;
 
+use nebula_util::text::Safe;
+
 use crate::directory::RecordError;
 use crate::identity::{CookieError, KeyError, RealmNameError};
 use crate::join::{LocalError, SeedError};
-use crate::text::Safe;
 use crate::trust::TrustError;
 use crate::trust::files::sources::SourceError;
 

@@ -16,7 +16,7 @@ use nebula_util::discard::Discard as _;
 use tokio::runtime::{Builder, Handle};
 use tokio_util::sync::CancellationToken;
 
-use crate::sync::Mutex;
+use nebula_util::sync::Mutex;
 
 /// Where a node runs its I/O: its socket, connections and gossip.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]

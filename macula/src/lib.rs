@@ -97,11 +97,6 @@ pub use mesh::PeerPath;
 pub use mesh::{
     HUB, HeldServices, KeySource, Mesh, MethodCalls, NodeKind, Reach, RelayLimits, Settings, is_hub,
 };
-pub use nebula_util::cancel;
-pub use nebula_util::discard;
-pub use nebula_util::sync;
-#[doc(inline)]
-pub use nebula_util::text;
 pub use reports::{MemberChange, MemberEvent, PeerState, Refusal};
 pub use reports::{Traffic, TrafficCount};
 pub use trust::files::sources::TrustSettings;

@@ -3,8 +3,8 @@
 
 use std::io::BufRead;
 
-use macula::text::Safe;
 use nebula::event;
+use nebula::extend::util::text::Safe;
 use nebula::prelude::*;
 use nebula::pubsub::{Received, Subscription};
 use serde::{Deserialize, Serialize};

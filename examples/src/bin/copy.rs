@@ -14,8 +14,8 @@ use std::process::ExitCode;
 use std::time::Instant;
 
 use bytes::Bytes;
-use macula::text::Safe;
 use nebula::Error;
+use nebula::extend::util::text::Safe;
 use nebula::prelude::*;
 use nebula::stream::{self, StreamExt};
 use tempfile::TempPath;

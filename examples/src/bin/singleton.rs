@@ -8,7 +8,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use macula::text::Safe;
+use nebula::extend::util::text::Safe;
 use nebula::lock::FencingToken;
 use nebula::prelude::*;
 use nebula_voter::Voter;

@@ -272,7 +272,7 @@ fn bare_name_error(word: &str) -> Option<&'static str> {
     None
 }
 
-// The characters that names cannot contain are copied from `macula::text`, which a macro cannot
+// The characters that names cannot contain are copied from `nebula_util::text`, which a macro cannot
 // depend on. A test in nebula keeps the two lists in sync.
 
 /// Returns `text` with control and invisible characters escaped.

@@ -35,6 +35,7 @@ use std::future::poll_fn;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
+use nebula_util::sync::Mutex;
 use tokio::runtime::Handle;
 
 pub use self::error::DhtError;
@@ -45,7 +46,6 @@ use self::resolve::Resolver;
 use crate::identity::NodeId;
 use crate::mesh::Mesh;
 use crate::mesh::components::MeshInner;
-use crate::sync::Mutex;
 
 const RESERVED_PREFIX: &str = "nebula.";
 

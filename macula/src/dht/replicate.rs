@@ -5,6 +5,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use nebula_util::discard::Discard as _;
+use nebula_util::sync::Mutex;
 use nebula_util::wait::or_pending;
 use tokio::sync::{Notify, OnceCell};
 use tokio::time::{Instant, sleep_until, timeout_at};
@@ -14,7 +15,6 @@ use super::service::{placement, service};
 use super::{Dht, DhtError};
 use crate::identity::NodeId;
 use crate::incidents::IncidentKind;
-use crate::sync::Mutex;
 
 const UPDATE_TIMEOUT: Duration = Duration::from_secs(5);
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(30);

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures_util::stream::{self, StreamExt};
 use nebula_util::discard::Discard as _;
+use nebula_util::sync::{Mutex, MutexGuard};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -16,7 +17,6 @@ use super::service::placement;
 use super::{Dht, DhtError, Provider, Providers};
 use crate::directory::View;
 use crate::identity::NodeId;
-use crate::sync::{Mutex, MutexGuard};
 
 const CACHE_TTL: Duration = Duration::from_secs(10);
 /// The timeout of each of the up to three rounds of a lookup.

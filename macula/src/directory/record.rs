@@ -14,12 +14,12 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use nebula_util::text::is_hidden;
 use serde::{Deserialize, Serialize};
 
 use super::encoding::{Metadata, deserialize_bounded, deserialize_tags};
 use super::standing::Standings;
 use crate::identity::NodeId;
-use crate::text::is_hidden;
 use crate::util::optional_fields::optional_fields;
 
 /// Maximum size of a signed record in bytes, including its signature.
@@ -67,7 +67,7 @@ pub struct NodeRecord {
     /// Increases with every change of the record within one run of the node.
     pub version: u64,
     /// The configured node name, 1 to [`MAX_NODE_NAME_BYTES`] bytes. Not unique. No string in a
-    /// record contains a [hidden character](crate::text::is_hidden).
+    /// record contains a [hidden character](nebula_util::text::is_hidden).
     pub name: String,
     /// The tags that selectors match, at most [`MAX_TAGS`] of 1 to [`MAX_TAG_BYTES`] bytes.
     #[serde(deserialize_with = "deserialize_tags")]

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use nebula_util::discard::Discard as _;
+use nebula_util::sync::Mutex;
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -28,7 +29,6 @@ use crate::mesh::own_record::RecordPublisher;
 use crate::mesh::peers::upkeep::ConnectionSupervisor;
 use crate::mesh::trust::TrustEnforcer;
 use crate::rpc::channel::{Channel, ControlMessageHandler};
-use crate::sync::Mutex;
 use crate::transport::DialError;
 use crate::transport::admission::AdmissionError;
 use crate::transport::link::{LaneStream, PeerLink};

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
+use nebula_util::sync::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::task::coop::consume_budget;
@@ -26,7 +27,6 @@ use crate::rpc::{
     DeadlineBudget, DeadlineExtension, Executed, Phase, ReplyItems, Request, Response,
     ResponseFuture, RpcError, SentFlag, error_response,
 };
-use crate::sync::Mutex;
 use crate::wire::Message;
 use crate::wire::signed_call::{MAX_SEALS, MAX_TICKETS, Manifest, SealedTargets, encode};
 

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use nebula_util::sync::Mutex;
 use tokio::sync::Semaphore;
 use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, sleep_until};
@@ -24,7 +25,6 @@ use crate::mesh::peers::referral::{Referrer, sample};
 use crate::rpc::CallControl;
 use crate::rpc::channel::Channel;
 use crate::rpc::signed::NodeClock;
-use crate::sync::Mutex;
 use crate::wire::fleet_message::{CurrentHub, EncodedOffer, HubList, Offer, Rejection};
 use crate::wire::{FleetMessage, Message};
 

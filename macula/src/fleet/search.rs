@@ -11,6 +11,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 use nebula_util::backoff::{Backoff, jitter};
+use nebula_util::text::Safe;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
@@ -27,7 +28,6 @@ use crate::mesh::base::reporter::Reporter;
 use crate::mesh::dial::Dialler;
 use crate::mesh::join::DiscoverySources;
 use crate::rpc::channel::Channel;
-use crate::text::Safe;
 use crate::util::log_throttle::{LogSubject, LogTopic};
 use crate::wire::fleet_message::{HubAddr, Rejection};
 

@@ -216,7 +216,7 @@ fn should_warn(path: &Path) -> bool {
     use std::collections::BTreeSet;
     use std::sync::LazyLock;
 
-    use crate::sync::Mutex;
+    use nebula_util::sync::Mutex;
 
     static WARNED: LazyLock<Mutex<BTreeSet<PathBuf>>> = LazyLock::new(Mutex::default);
     !path.with_file_name("..data").is_symlink() && WARNED.lock().insert(path.to_owned())

@@ -12,7 +12,7 @@ use std::time::SystemTime;
 use mdns_sd::{ResolvedService, ServiceDaemon, ServiceEvent, ServiceInfo};
 use nebula_util::discard::Discard as _;
 
-use crate::sync::Mutex;
+use nebula_util::sync::Mutex;
 
 const SERVICE: &str = "_macula._udp.local.";
 /// The TXT record key of the realm marker.

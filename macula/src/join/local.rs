@@ -30,12 +30,12 @@ use std::path::{Path, PathBuf};
 
 use nebula_util::collect::CollectMap as _;
 use nebula_util::discard::Discard as _;
+use nebula_util::sync::Mutex;
 
 use crate::disk;
 use crate::identity::file::{create_private_dir, failed, user_id};
 use crate::identity::realm::{DEFAULT_REALM, RealmNameError, check_name};
 use crate::identity::{FileError, NodeId};
-use crate::sync::Mutex;
 
 /// Maximum number of files read.
 const MAX_FILES: usize = 4096;

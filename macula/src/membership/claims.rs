@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use foca::{BroadcastHandler, Codec, Header, Invalidates, Message, State};
+use nebula_util::sync::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -21,7 +22,6 @@ use super::Member;
 use super::codec::{CodecError, PostcardCodec};
 use crate::identity::NodeId;
 use crate::limits;
-use crate::sync::Mutex;
 
 /// A statement about one generation of a node.
 pub(crate) type MemberClaim = foca::Member<Member>;

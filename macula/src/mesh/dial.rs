@@ -15,6 +15,7 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use nebula_util::sync::Mutex;
 use quinn::Connection;
 use rand::RngExt;
 use tokio::sync::watch;
@@ -32,7 +33,6 @@ use crate::identity::NodeId;
 use crate::rpc::RpcError;
 use crate::rpc::channel::Channel;
 use crate::rpc::client::ChannelProvider;
-use crate::sync::Mutex;
 use crate::transport::admission::{self, AdmissionError, AdmittedPeer};
 use crate::transport::tunnel::TunnelTarget;
 use crate::transport::{CLOSE_DIAL_TIMEOUT, CLOSE_DONE, CLOSE_REFUSED, DialError};

@@ -24,6 +24,7 @@ use futures_util::FutureExt;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use nebula_util::collect::CollectMap as _;
 use nebula_util::discard::Discard as _;
+use nebula_util::text::Safe;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tokio::sync::broadcast::error::{RecvError, TryRecvError};
@@ -50,7 +51,6 @@ use crate::join::seeds::list::SeedLists;
 use crate::join::seeds::resolve::NameResolver;
 use crate::join::{Seed, SeedError};
 use crate::limits::MAX_CONCURRENT_ATTEMPTS;
-use crate::text::Safe;
 
 /// The interval for reading the runtime directory and starting join attempts that are due.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use nebula_util::sync::Mutex;
 use rustls::sign::SigningKey;
 use tokio::sync::Notify;
 
@@ -32,7 +33,6 @@ use crate::join::isolation::Isolation;
 use crate::membership::{MembershipInput, RecordVersionHint};
 use crate::rpc::Service;
 use crate::rpc::logic::service_table::ServiceTable;
-use crate::sync::Mutex;
 use crate::wire::Message;
 
 /// Signs this node's record, and keeps it consistent with the service table.

@@ -15,6 +15,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use nebula_util::cancel::SpawnOnDrop;
 use nebula_util::discard::Discard as _;
+use nebula_util::sync::Mutex;
 use nebula_util::wait::deadline_after;
 use tokio::runtime::Handle;
 
@@ -26,7 +27,6 @@ use super::base::tasks::LAST_PACKETS_TIMEOUT;
 use crate::directory::NodeStatus;
 use crate::join::local::peers::PublishedAddressFiles;
 use crate::membership::MembershipInput;
-use crate::sync::Mutex;
 use crate::wire::Message;
 
 /// Minimum and maximum time for which a leaving node keeps rejecting calls. Within these bounds,

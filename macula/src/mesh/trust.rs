@@ -25,6 +25,7 @@ mod warnings;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use nebula_util::text::Safe;
 use tokio::time::timeout_at;
 
 use self::access::PolicyWarnings;
@@ -41,7 +42,6 @@ use crate::directory::{NodeRecord, NodeStatus};
 use crate::incidents::IncidentKind;
 use crate::membership::{MembershipInput, MembershipOutput};
 use crate::rpc::channel::Channel;
-use crate::text::Safe;
 use crate::transport::link::PeerLink;
 use crate::trust::certificates::signed::MAX_SIGNED_BYTES;
 use crate::trust::policy::TrustPolicy;

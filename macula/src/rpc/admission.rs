@@ -34,6 +34,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use nebula_util::sync::Mutex;
 use tokio::time::Instant;
 
 pub use self::decision::Admission;
@@ -44,7 +45,6 @@ pub use self::permit::{Pass, Permit};
 use self::permit::{QueuedCall, ReservedSlot};
 use self::shedding::{QueueRequest, RETRY_MAX, RETRY_MIN};
 use self::slots::{CallSlots, QueueOutcome};
-use crate::sync::Mutex;
 pub use crate::wire_keys::PRIORITY_HEADER;
 
 /// Upper bound for a gate's concurrency limit.

@@ -21,6 +21,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
+use nebula_util::sync::Mutex;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
@@ -28,7 +29,6 @@ use super::RpcError;
 use super::logic::call_terms::{DeadlineBudget, NotExtended, ReplyHeaderCollector};
 use super::signed::Origin;
 use crate::limits::MAX_TIME_LEFT;
-use crate::sync::Mutex;
 use crate::transport::items::{ItemBuffer, ItemReader, ItemWriter, ItemsError};
 use crate::transport::link::PeerLink;
 use crate::wire::Message;

@@ -24,6 +24,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
+use nebula_util::sync::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -44,7 +45,6 @@ use super::server::RpcServer;
 use super::server::task_pool::TaskPool;
 use crate::limits::{BODY_TIMEOUT, FRAME_OVERHEAD};
 use crate::rpc::{Answer, Headers, NO_CRASH};
-use crate::sync::{Mutex, MutexGuard};
 use crate::transport::link::{LaneStream, LinkHandler, PeerLink, ProtocolViolation};
 use crate::util::log_throttle::{LogSubject, LogTopic};
 use crate::wire::{FrameDecoder, Message, ReplyStatus};

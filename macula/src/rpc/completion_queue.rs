@@ -10,13 +10,13 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
+use nebula_util::sync::Mutex;
 use tokio::time::Instant;
 
 use super::channel::{Channel, CompletedCall, PendingCall, Recipient, ResultSink, unpaced_cost};
 use super::response_future::{SentRequest, request_message};
 use super::{DeadlineBudget, Request, ResponseFuture};
 use crate::limits::LANE_THRESHOLD;
-use crate::sync::Mutex;
 use crate::wire::Message;
 
 /// An unread reply keeps its read buffer alive, and counts as in flight for load balancing. So it

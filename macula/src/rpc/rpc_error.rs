@@ -2,7 +2,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::text::Safe;
+use nebula_util::text::Safe;
 
 /// Whether the handler of a call has run.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]

@@ -16,6 +16,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use nebula_util::fnv::method_id;
+use nebula_util::sync::Mutex;
+use nebula_util::text::is_hidden;
 use tokio::time::Instant;
 
 pub(crate) use self::replay::MAX_VALIDITY;
@@ -23,8 +25,6 @@ use self::replay::ReplayCache;
 use super::{HandlerError, Headers, Request};
 use crate::directory::MAX_NODE_NAME_BYTES;
 use crate::identity::NodeId;
-use crate::sync::Mutex;
-use crate::text::is_hidden;
 use crate::trust::access::{Denial, Principal};
 use crate::trust::store::TrustStore;
 use crate::trust::{Certificate, CertificateError};

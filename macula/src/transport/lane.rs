@@ -15,6 +15,7 @@ use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
 use nebula_util::discard::Discard as _;
+use nebula_util::sync::{Mutex, MutexGuard};
 use quinn::WriteError;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
@@ -23,7 +24,6 @@ use self::bulk::BulkQueue;
 pub(super) use self::bulk::DequeueSignal;
 pub(super) use self::stream::LaneWriter;
 use crate::limits;
-use crate::sync::{Mutex, MutexGuard};
 use crate::wire::{Message, put_frame, total_len};
 
 /// The capacity in bytes that an idle lane retains in each of its two buffers.

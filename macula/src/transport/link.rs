@@ -32,6 +32,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use nebula_util::discard::Discard as _;
+use nebula_util::sync::Mutex;
 use quinn::{Connection, RecvStream, SendStream};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
@@ -54,7 +55,6 @@ use super::{CLOSE_DONE, CLOSE_VIOLATION};
 use crate::identity::Member;
 use crate::identity::tls::has_hidden_node;
 use crate::limits;
-use crate::sync::Mutex;
 use crate::util::wake_filter::WakeFilter;
 use crate::wire::{FrameDecoder, Message, WireError};
 

@@ -27,6 +27,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use nebula_util::sync::Mutex;
 use quinn::AsyncUdpSocket;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -44,7 +45,6 @@ use self::socket::MemorySocket;
 use self::streams::ListenerEntry;
 pub(crate) use self::streams::MemoryListener;
 use crate::reports::TrafficCount;
-use crate::sync::Mutex;
 
 /// The first port assigned when binding port 0, from the IANA dynamic range.
 const FIRST_FREE_PORT: u16 = 49152;

@@ -23,10 +23,10 @@ mod udp;
 
 use std::time::Duration;
 
+use nebula_util::text::Safe;
 use quinn::VarInt;
 
 use self::admission::AdmissionError;
-use crate::text::Safe;
 pub use memory::{Faults, MemoryNetwork, NatMapping};
 pub use socket::Transport;
 

@@ -17,7 +17,7 @@ use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, UdpPoller};
 use tokio::net::UdpSocket;
 
-use crate::sync::Mutex;
+use nebula_util::sync::Mutex;
 
 /// Returns the fastest socket that the OS supports. Must be called within a runtime.
 pub(super) fn wrap(socket: std::net::UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>> {

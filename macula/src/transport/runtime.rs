@@ -15,7 +15,7 @@ use quinn::{AsyncTimer, AsyncUdpSocket, Runtime};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-use crate::sync::Mutex;
+use nebula_util::sync::Mutex;
 
 /// Maximum time for which connections drain after their endpoint was released.
 const MAX_DRAIN_TIME: Duration = Duration::from_secs(1);

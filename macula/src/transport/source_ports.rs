@@ -12,13 +12,13 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use futures_util::future::join_all;
+use nebula_util::sync::Mutex;
 use quinn::{ClientConfig, ConnectError, Connecting, EndpointConfig, TokioRuntime};
 use tokio_util::sync::CancellationToken;
 
 use super::endpoint::udp_socket;
 use super::runtime::EndpointRuntime;
 use super::{CLOSE_DONE, plain_udp};
-use crate::sync::Mutex;
 
 /// The endpoints of a leaf's UDP connections.
 #[derive(Debug)]

@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::SystemTime;
 
+use nebula_util::text::Safe;
 use nebula_util::utc::Utc;
 
 use super::certificates::signed::MAX_SIGNED_BYTES;
 use super::revocation::MAX_REVOCATIONS;
 use super::{Role, SpiffeIdError};
 use crate::identity::FileError;
-use crate::text::Safe;
 
 /// Why a certificate is rejected. The node that presented the certificate receives this message.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]

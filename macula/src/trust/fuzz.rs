@@ -79,7 +79,7 @@ pub(crate) fn revocation_samples() -> Vec<Vec<u8>> {
 }
 
 pub(crate) fn policy(bytes: &[u8]) {
-    match (parse_policy(bytes), crate::text::decode(bytes)) {
+    match (parse_policy(bytes), nebula_util::text::decode(bytes)) {
         (Ok(policy), Ok(text)) => {
             let commented = parse_policy(format!("{text}\n# A comment.").as_bytes());
             assert_eq!(commented.map(|commented| commented.status), Ok(policy.status));

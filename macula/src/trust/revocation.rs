@@ -20,13 +20,13 @@ use std::time::SystemTime;
 
 use bytes::Bytes;
 use nebula_util::discard::Discard as _;
+use nebula_util::text::is_hidden;
 use serde::{Deserialize, Serialize};
 
 use super::certificates::signed::{MAX_SIGNED_BYTES, Statement, Verifier};
 use super::certificates::time::system_time;
 use super::files::folder::CertFolder;
 use super::{Certificate, CertificateError, RevokeError, Role, unix_seconds};
-use crate::text::is_hidden;
 
 pub(crate) const MAX_REVOCATIONS: usize = 4096;
 const MAX_NAME_BYTES: usize = 255;

@@ -7,6 +7,8 @@ use std::time::SystemTime;
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
+use nebula_util::sync::Mutex;
+use nebula_util::text::Safe;
 use nebula_util::utc::Utc;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -16,8 +18,6 @@ use super::access::audit::AuditLog;
 use super::policy::{PeerProofs, ProofError, TrustPolicy};
 use super::revocation::{Entry, RevocationSet};
 use super::{Certificate, CertificateError, Revocation, RevokeError, unix_seconds};
-use crate::sync::Mutex;
-use crate::text::Safe;
 
 #[derive(Debug)]
 pub(crate) struct TrustStore {

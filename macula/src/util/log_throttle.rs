@@ -11,10 +11,10 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use nebula_util::log_throttle::LogThrottle;
+use nebula_util::sync::Mutex;
 use tokio::time::Instant;
 
 use crate::identity::NodeId;
-use crate::sync::Mutex;
 
 /// The period in which lines are counted.
 const THROTTLE_WINDOW: Duration = Duration::from_secs(60);

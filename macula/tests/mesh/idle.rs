@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
-use macula::sync::Mutex;
+use nebula_util::sync::Mutex;
 use tokio::runtime::Builder;
 use tokio::time::sleep;
 

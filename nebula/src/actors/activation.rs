@@ -20,9 +20,9 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use macula::rpc::Headers;
-use macula::text::Safe;
 use macula::{IncidentCause, IncidentKind};
 use nebula_util::discard::Discard as _;
+use nebula_util::text::Safe;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::Key;

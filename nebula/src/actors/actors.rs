@@ -18,7 +18,7 @@ use futures_util::future::BoxFuture;
 use macula::identity::NodeId;
 use macula::rpc::Headers;
 use macula::rpc::admission::{Admission, Flow, Gate, Permit, Priority};
-use macula::sync::Mutex;
+use nebula_util::sync::Mutex;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, timeout_at};
 

@@ -17,8 +17,8 @@ use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use macula::rpc::admission::Permit;
 use macula::rpc::{REASON_HEADER, RpcError, StopReason, run_blocking_method};
-use macula::text::Safe;
 use nebula_util::discard::Discard as _;
+use nebula_util::text::Safe;
 use tokio::time::{Instant, sleep_until};
 
 use super::actors::{Actors, CallAdmission};

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
-use macula::sync::Mutex;
+use nebula_util::sync::Mutex;
 use tokio::time::Instant;
 
 use crate::actors::actors::{Actors, CallAdmission, LoaderFn};

@@ -7,10 +7,10 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use macula::Mesh;
-use macula::sync::Mutex;
-use macula::text::Safe;
 use macula_macros::plugin;
 use nebula_util::log_throttle::LogThrottle;
+use nebula_util::sync::Mutex;
+use nebula_util::text::Safe;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};

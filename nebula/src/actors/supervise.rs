@@ -10,8 +10,8 @@ use std::task::Poll;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use macula::rpc::{DeadlineBudget, Headers};
-use macula::text::Safe;
 use nebula_util::panics::panic_message;
+use nebula_util::text::Safe;
 use tokio::time::{Instant, timeout_at};
 
 use super::actors::Actors;

@@ -22,9 +22,9 @@ use macula::Mesh;
 use macula::directory::{NodeRecord, NodeStatus};
 use macula::identity::NodeId;
 use macula::rpc::{Headers, RpcError};
-use macula::text::Safe;
 use macula::trust::access::Denial;
 use nebula_util::discard::Discard as _;
+use nebula_util::text::Safe;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 

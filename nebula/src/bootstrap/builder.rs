@@ -92,7 +92,7 @@ impl NodeBuilder {
     }
 
     /// Adds a tag, by which selectors choose nodes. A tag has 1 to 64 bytes without white space,
-    /// quotes, hidden characters (those of [`macula::text::is_hidden`]) and any of `&|!@(),;`. A
+    /// quotes, hidden characters (those of [`is_hidden`](crate::extend::util::text::is_hidden)) and any of `&|!@(),;`. A
     /// node has at most 64 tags.
     pub fn tag(mut self, tag: impl Into<String>) -> Self {
         self.settings.mesh.tags.push(tag.into());

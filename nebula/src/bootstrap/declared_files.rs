@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use macula::IncidentKind;
-use macula::text::{Safe, decode};
+use nebula_util::text::{Safe, decode};
 
 use crate::cluster::Topology;
 use crate::contract::error::{Error, Result};

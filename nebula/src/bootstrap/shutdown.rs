@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, Shared, WeakShared};
-use macula::sync::Mutex;
 use nebula_util::cancel::SpawnOnDrop;
+use nebula_util::sync::Mutex;
 use tokio::time::Instant;
 
 use crate::call::plan::calling_node::in_runtime;

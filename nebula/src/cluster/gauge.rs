@@ -13,9 +13,9 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use macula::Mesh;
-use macula::sync::Mutex;
-use macula::text::Safe;
 use nebula_util::discard::Discard as _;
+use nebula_util::sync::Mutex;
+use nebula_util::text::Safe;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 

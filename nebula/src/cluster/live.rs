@@ -29,11 +29,11 @@ use arc_swap::ArcSwap;
 use macula::Mesh;
 use macula::directory::{NodeRecord, NodeStatus, View};
 use macula::identity::NodeId;
-use macula::sync::Mutex;
-use macula::text::Safe;
 use macula::trust::Role;
 use nebula_util::collect::CollectMap as _;
 use nebula_util::discard::Discard as _;
+use nebula_util::sync::Mutex;
+use nebula_util::text::Safe;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use arc_swap::ArcSwapOption;
 use bytes::Bytes;
 use macula::Mesh;
-use macula::sync::Mutex;
+use nebula_util::sync::Mutex;
 use tokio::runtime::Handle;
 
 use crate::cluster::logic::roster::changed_voters;

@@ -16,8 +16,8 @@ use macula::Mesh;
 use macula::identity::NodeId;
 use macula::rpc::DeadlineBudget;
 use macula::rpc::STREAM_LIMIT_HEADER;
-use macula::text::Safe;
 use macula_selector::node;
+use nebula_util::text::Safe;
 use tokio::time::Instant;
 
 use super::candidates::HubQuery;

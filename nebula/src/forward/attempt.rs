@@ -15,8 +15,8 @@ use macula::rpc::{
     Answer, DeadlineBudget, DeadlineExtension, Progress, REASON_HEADER, Request, Response,
     ResponseFuture, RpcError,
 };
-use macula::sync::Mutex;
 use nebula_util::discard::Discard as _;
+use nebula_util::sync::Mutex;
 use tokio::time::Instant;
 
 use super::replies::{ReturnTypeInfo, resembles_error};

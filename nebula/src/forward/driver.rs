@@ -22,8 +22,8 @@ use std::task::{Context, Poll};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use macula::rpc::{Answer, Executed, NO_CRASH, Progress, REASON_HEADER, RpcError};
-use macula::sync::Mutex;
 use nebula_util::discard::Discard as _;
+use nebula_util::sync::Mutex;
 use tokio::time::Instant;
 
 use super::attempt::{AttemptResult, Failure};

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use macula::Mesh;
 use macula::identity::NodeId;
 use macula::rpc::{DeadlineBudget, Headers, Request, RpcError};
-use macula::sync::Mutex;
+use nebula_util::sync::Mutex;
 use tokio::time::Instant;
 
 use super::Target;

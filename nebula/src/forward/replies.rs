@@ -11,9 +11,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt as _;
-use macula::sync::Mutex;
 use nebula_codec::Format;
 use nebula_codec::wire::decode;
+use nebula_util::sync::Mutex;
 use tokio::time::Instant;
 
 use super::{ForwardedCall, Target};

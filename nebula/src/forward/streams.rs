@@ -10,7 +10,7 @@ use bytes::Bytes;
 use macula::rpc::{
     Answer, CallInput, Headers, ItemBuffer, ItemWriter, ReplyItems, Request, RpcError,
 };
-use macula::sync::Mutex;
+use nebula_util::sync::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 

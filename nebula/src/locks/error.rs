@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use macula::text::Safe;
+use nebula_util::text::Safe;
 
 use super::contract::MAX_NAME_BYTES;
 use crate::contract::status::{IntoStatus, Status};

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
-use macula::discard::Discard as _;
+use nebula_util::discard::Discard as _;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::contract::{BeforeDrain, LockVotersClient, SERVICE};

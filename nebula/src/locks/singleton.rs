@@ -16,8 +16,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use macula::IncidentKind;
-use macula::discard::Discard as _;
 use macula_macros::plugin;
+use nebula_util::discard::Discard as _;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 

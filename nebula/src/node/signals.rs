@@ -7,7 +7,7 @@ use std::io;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use macula::sync::Mutex;
+use nebula_util::sync::Mutex;
 use tokio::select;
 use tokio::sync::watch;
 use tokio::time::Instant;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use macula::directory::{NodeView, View};
-use macula::text::Safe;
+use nebula_util::text::Safe;
 use tokio::time::{Instant, timeout_at};
 
 use crate::call::plan::calling_node::in_runtime;

@@ -17,8 +17,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use macula::rpc::Headers;
-use macula::sync::Mutex;
 use nebula_codec::size_limit::count_discarded;
+use nebula_util::sync::Mutex;
 use serde::{Deserialize, Serialize};
 
 use self::store::{KeyParts, ReplyCacheInner, header_reads};

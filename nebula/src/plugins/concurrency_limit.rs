@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use macula::sync::Mutex;
+use nebula_util::sync::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::common::{PluginSettings, require_methods};

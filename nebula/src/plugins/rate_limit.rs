@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::time::Duration;
 
 use macula::identity::NodeId;
-use macula::sync::Mutex;
+use nebula_util::sync::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 

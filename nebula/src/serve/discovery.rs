@@ -18,7 +18,7 @@ use std::time::{Duration, SystemTime};
 use crate::serve::supervisor::lifecycle::{ServiceState, ServiceStatus};
 use macula::directory::{NodeRecord, ServiceRecord};
 use macula::identity::NodeId;
-use macula::text::Safe;
+use nebula_util::text::Safe;
 use tokio::sync::watch;
 
 use crate::contract::error::impl_into_error;

@@ -12,7 +12,7 @@ use std::fmt;
 use std::ops::Deref;
 use std::sync::Arc;
 
-use macula::sync::Mutex;
+use nebula_util::sync::Mutex;
 
 use crate::contract::error::Error;
 

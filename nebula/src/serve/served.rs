@@ -18,7 +18,7 @@ use std::time::Duration;
 use crate::serve::supervisor::lifecycle::managed::log_panic;
 use macula::directory::standing::ResyncPhase;
 use macula::rpc::admission::Gate;
-use macula::sync::Mutex;
+use nebula_util::sync::Mutex;
 use tokio::sync::Notify;
 
 use super::admission::gates::{DEFAULT_CONCURRENT, DEFAULT_QUEUE, ServiceGates};

@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use macula::Mesh;
-use macula::sync::Mutex;
+use nebula_util::sync::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
 

@@ -16,7 +16,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwapOption;
-use macula::sync::Mutex;
+use nebula_util::sync::Mutex;
 
 use super::served::ServedService;
 

@@ -7,10 +7,10 @@ use std::fmt;
 use std::ops::Deref;
 use std::sync::{Arc, LazyLock};
 
-use macula::sync::Mutex;
 use nebula_codec::Format;
 use nebula_codec::keys::clear_negative_zeros;
 use nebula_codec::wire::Wire;
+use nebula_util::sync::Mutex;
 use serde::de::{Error, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 

@@ -10,8 +10,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
 
 use futures_util::Stream;
-use macula::sync::Mutex;
 use nebula_codec::keys::has_list;
+use nebula_util::sync::Mutex;
 
 use super::SharedError;
 use super::encoded::Encoded;

@@ -21,9 +21,9 @@ use std::task::Waker;
 use std::time::Duration;
 
 use macula::identity::NodeId;
-use macula::sync::Mutex;
 use nebula_util::backoff::Backoff;
 use nebula_util::discard::Discard as _;
+use nebula_util::sync::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::sync::CancellationToken;

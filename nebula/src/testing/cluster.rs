@@ -10,9 +10,9 @@ use std::time::Duration;
 mod actors;
 
 use futures_util::future::BoxFuture;
-use macula::sync::Mutex;
 use macula::{Faults, MemoryNetwork};
 use nebula_util::cancel::SpawnOnDrop;
+use nebula_util::sync::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
 

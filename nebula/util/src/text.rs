@@ -13,7 +13,7 @@ use std::fmt::{self, Write as _};
 ///
 /// ```
 /// # extern crate nebula_util as macula;
-/// use macula::text::Safe;
+/// use nebula_util::text::Safe;
 /// assert_eq!(Safe("db\u{1b}[2J").to_string(), "db\\u{1b}[2J");
 /// ```
 #[derive(Clone, Copy, Debug)]
@@ -53,7 +53,7 @@ pub fn is_hidden(c: char) -> bool {
 ///
 /// ```
 /// # extern crate nebula_util as macula;
-/// use macula::text::decode;
+/// use nebula_util::text::decode;
 /// assert_eq!(decode(b"\xef\xbb\xbfa = 1").unwrap(), "a = 1");
 /// assert_eq!(decode(b"a\r\nb\xff").unwrap_err().to_string(), "line 2 is not UTF-8: save the file as UTF-8");
 /// ```

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::time::SystemTime;
 
-use macula::sync::Mutex;
+use nebula::extend::util::Mutex;
 use nebula::prelude::*;
 use nebula::stream;
 

@@ -12,12 +12,13 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Duration, Instant};
 
+use nebula_util::sync::Mutex;
+use nebula_util::text::Safe;
+
 use super::program_file::current_program;
 use super::{AddressFile, LocalError, RealmDir, RuntimeDir, local_realms};
 use crate::identity::realm::DEFAULT_REALM;
 use crate::identity::{FileError, NodeId};
-use crate::sync::Mutex;
-use crate::text::Safe;
 
 /// Maximum attempts to create a directory that another node is concurrently removing.
 const MAX_CREATE_ATTEMPTS: usize = 8;

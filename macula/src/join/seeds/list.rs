@@ -7,9 +7,10 @@ use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
+use nebula_util::text::{NoText, decode};
+
 use crate::join::{Seed, SeedError};
 use crate::limits::{MAX_SEED_FILE_BYTES, MAX_SEEDS};
-use crate::text::{NoText, decode};
 
 /// The environment variable that holds seeds.
 pub(crate) const SEEDS_VARIABLE: &str = "MACULA_SEEDS";

@@ -14,11 +14,11 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Shared};
 use nebula_util::discard::Discard as _;
+use nebula_util::sync::Mutex;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::Instant;
 
 use crate::limits::MAX_CONCURRENT_ATTEMPTS;
-use crate::sync::Mutex;
 
 /// How long an unclaimed result is cached. Exceeds a seed's backoff, and the time spent resolving
 /// the preceding seeds.

@@ -12,6 +12,7 @@ use std::time::Duration;
 use std::{fmt, io};
 
 use futures_util::stream::{self, StreamExt};
+use nebula_util::text::Safe;
 use rand::rngs::StdRng;
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -19,7 +20,6 @@ use super::lookups::HostLookups;
 use super::seed::{DEFAULT_PORT, SeedLocation, SrvRecord, order_srv_records, parse_host_name};
 use crate::join::Seed;
 use crate::limits::MAX_SEED_ADDRS;
-use crate::text::Safe;
 
 /// Total timeout for the lookups of one seed.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);

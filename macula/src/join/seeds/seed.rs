@@ -7,10 +7,10 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 
+use nebula_util::text::Safe;
 use rand::{Rng, RngExt};
 
 use crate::limits::{MAX_SEED_FILE_BYTES, MAX_SEEDS};
-use crate::text::Safe;
 
 /// The port used for a seed that has neither a port nor an SRV record.
 ///

@@ -6,9 +6,10 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::SeqCst;
 
+use nebula_util::sync::Mutex;
+
 use super::resolve::{NameResolver, ResolveFuture};
 use super::seed::SrvRecord;
-use crate::sync::Mutex;
 
 #[derive(Debug, Default)]
 pub(crate) struct FakeResolver {

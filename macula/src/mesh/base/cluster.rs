@@ -19,6 +19,8 @@ use std::time::Duration;
 use arc_swap::{ArcSwap, Guard};
 use nebula_util::collect::CollectMap as _;
 use nebula_util::discard::Discard as _;
+use nebula_util::sync::{Mutex, MutexGuard};
+use nebula_util::text::Safe;
 use tokio::sync::{Notify, broadcast, watch};
 use tokio::time::Instant;
 
@@ -30,8 +32,6 @@ use crate::directory::{Changes, NodeRecord, NodeView, View};
 use crate::identity::NodeId;
 use crate::membership::Member;
 use crate::reports::{MemberChange, MemberEvent};
-use crate::sync::{Mutex, MutexGuard};
-use crate::text::Safe;
 use crate::trust::access::Principal;
 use crate::trust::access::denied::{DeniedServices, filter_record};
 use crate::trust::policy::TrustPolicy;

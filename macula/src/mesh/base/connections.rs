@@ -18,6 +18,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
+use nebula_util::sync::{Mutex, MutexGuard};
 use tokio::time::{Instant, sleep, timeout};
 
 use self::pool::ConnectionPool;
@@ -28,7 +29,6 @@ use crate::directory::NodeRecord;
 use crate::identity::NodeId;
 use crate::membership::Member;
 use crate::rpc::channel::{Channel, TICK};
-use crate::sync::{Mutex, MutexGuard};
 use crate::transport::link::PeerLink;
 use crate::transport::relay::node_addr::NodeIdPrefix;
 use crate::wire::Message;

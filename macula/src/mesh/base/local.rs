@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use nebula_util::sync::Mutex;
 use tokio::time::Instant;
 
 use super::tasks::Tasks;
@@ -11,7 +12,6 @@ use crate::limits::Limits;
 use crate::membership::{Member, MembershipHandle};
 use crate::reports::ControlTrafficCounters;
 use crate::rpc::server::RpcServer;
-use crate::sync::Mutex;
 use crate::transport::endpoint::Endpoint;
 use crate::trust::store::TrustStore;
 

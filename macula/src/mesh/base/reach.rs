@@ -22,6 +22,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use nebula_util::sync::Mutex;
 use tokio::sync::watch;
 
 use self::routes::RouteTargets;
@@ -31,7 +32,6 @@ use crate::identity::NodeId;
 use crate::join::Seed;
 use crate::join::seeds::list::SeedLists;
 use crate::membership::Member;
-use crate::sync::Mutex;
 use crate::transport::relay::node_addr::NodeIdPrefix;
 use crate::transport::tunnel::is_tunnel;
 

@@ -7,6 +7,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use nebula_util::sync::Mutex;
+use nebula_util::text::Safe;
 use tokio::time::Instant;
 
 use super::cluster::Cluster;
@@ -16,8 +18,6 @@ use crate::directory::NodeRecord;
 use crate::incidents::{Incident, IncidentCause, IncidentKind, IncidentLog, Occurrence};
 use crate::mesh::Mesh;
 use crate::reports::Refusal;
-use crate::sync::Mutex;
-use crate::text::Safe;
 use crate::transport::admission::AdmissionError;
 use crate::transport::relay::node_addr::NodeIdPrefix;
 use crate::util::log_throttle::{LogSubject, LogTopic, PeerLogThrottle};

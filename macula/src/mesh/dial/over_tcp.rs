@@ -13,6 +13,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
 use nebula_util::backoff::Backoff;
+use nebula_util::text::Safe;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
@@ -22,7 +23,6 @@ use crate::incidents::IncidentKind;
 use crate::mesh::base::reach::{needs_relay, source_ip_for};
 use crate::mesh::base::tasks::LAST_PACKETS_TIMEOUT;
 use crate::rpc::channel::Channel;
-use crate::text::Safe;
 use crate::transport::DialError;
 use crate::transport::tunnel::socket::TunnelSocket;
 use crate::transport::tunnel::{HTTPS_PORT, ProxyFailure, TunnelListener, TunnelTarget};

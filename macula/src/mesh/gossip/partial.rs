@@ -21,6 +21,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use nebula_util::sync::Mutex;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use self::neighbours::{Action, ConnectionState, Neighbours};
@@ -34,7 +35,6 @@ use crate::mesh::base::cluster::{Cluster, SETTLE_TIME};
 use crate::mesh::base::connections::Connections;
 use crate::mesh::base::local::LocalNode;
 use crate::mesh::dial::Dialler;
-use crate::sync::Mutex;
 use crate::transport::link::PeerLink;
 
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
+use nebula_util::sync::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
@@ -25,7 +26,6 @@ use crate::mesh::base::reporter::Reporter;
 use crate::mesh::directory_sync::DirectorySync;
 use crate::mesh::trust::TrustEnforcer;
 use crate::rpc::channel::{Channel, ControlMessageHandler};
-use crate::sync::Mutex;
 use crate::transport::link::{LaneStream, PeerLink};
 use crate::trust::Certificate;
 use crate::wire::fleet_message::Rejection;

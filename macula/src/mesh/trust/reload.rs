@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
+use nebula_util::text::Safe;
 use nebula_util::utc::Utc;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
@@ -20,7 +21,6 @@ use crate::incidents::IncidentKind;
 use crate::mesh::base::local::NodeKind;
 use crate::mesh::settings::{KeySource, Settings};
 use crate::rpc::Service;
-use crate::text::Safe;
 use crate::trust::access::AccessPolicy;
 use crate::trust::files::folder::CertFolder;
 use crate::trust::files::sources::{MissingCookie, TrustSources, absolute};

@@ -7,12 +7,12 @@
 use std::time::{Duration, SystemTime};
 
 use nebula_util::log_throttle::LogThrottle;
+use nebula_util::text::Safe;
 use nebula_util::utc::Utc;
 use tokio::time::Instant;
 
 use super::TrustEnforcer;
 use crate::incidents::IncidentKind;
-use crate::text::Safe;
 use crate::transport::link::PeerLink;
 use crate::trust::Role;
 use crate::trust::files::folder::CertFolder;

@@ -15,13 +15,13 @@ use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use nebula_util::sync::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
 use super::adaptive::{Arrival, Limiter, Outcome, Ticket};
 use super::flow::Flow;
 use crate::rpc::CallControl;
-use crate::sync::Mutex;
 
 /// The admission of a call, or the delay after which its caller may retry.
 type Decision = Result<Observation, Duration>;

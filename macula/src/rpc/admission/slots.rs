@@ -9,11 +9,11 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 
 use nebula_util::discard::Discard as _;
+use nebula_util::sync::Mutex;
 use tokio::sync::{Notify, oneshot};
 
 use super::fair_queue::{EvictionScope, FairQueue};
 use super::flow::Flow;
-use crate::sync::Mutex;
 
 /// Layout of the packed counters: running calls, queued calls, and the low bits of the total number
 /// of acquisitions.

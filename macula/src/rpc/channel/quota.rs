@@ -8,11 +8,11 @@
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
+use nebula_util::sync::Mutex;
 use nebula_util::token_bucket::TokenBucket;
 use tokio::time::Instant;
 
 use super::Channel;
-use crate::sync::Mutex;
 use crate::wire::{Message, TrustMessage};
 
 /// How far a leaf may spend its allowance ahead of time.

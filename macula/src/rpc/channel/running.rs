@@ -11,8 +11,9 @@
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use nebula_util::sync::Mutex;
+
 use crate::rpc::CallControl;
-use crate::sync::Mutex;
 use crate::transport::link::ProtocolViolation;
 
 /// Maximum number of remembered cancellations that match no running request.

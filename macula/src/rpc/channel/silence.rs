@@ -13,13 +13,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Waker;
 use std::time::Duration;
 
+use nebula_util::sync::Mutex;
 use tokio::time::Instant;
 
 use super::Channel;
 use super::health::{AckDetector, LivenessDetector, LivenessEvent};
 use super::port_probe::{LivenessSignals, PortEvidence};
 use crate::rpc::{Progress, RpcError};
-use crate::sync::Mutex;
 use crate::transport::endpoint::PortProbe;
 use crate::wire::Message;
 

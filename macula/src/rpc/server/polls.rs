@@ -15,12 +15,12 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures_util::future::poll_fn;
+use nebula_util::sync::Mutex;
 use tokio::time::Instant;
 
 use self::preemption::run_queue_delay;
 use self::threads::{BlockingThread, is_multi_threaded};
 use crate::rpc::{Method, Service};
-use crate::sync::Mutex;
 
 /// A longer poll delays other calls by far more than sharing a write saves.
 const SLOW_POLL: Duration = Duration::from_micros(200);

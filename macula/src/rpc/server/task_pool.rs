@@ -36,12 +36,12 @@ use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use nebula_util::sync::Mutex;
 use tokio::task::coop::unconstrained;
 use tokio::time::{Instant, Sleep, sleep};
 
 use super::call::task::TaskCall;
 use crate::io::CallSpawner;
-use crate::sync::Mutex;
 
 /// The longest time for which a task stays idle before it exits.
 const KEEP_ALIVE: Duration = Duration::from_millis(100);

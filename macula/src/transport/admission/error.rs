@@ -6,10 +6,10 @@
 
 use std::net::SocketAddr;
 
+use nebula_util::text::Safe;
 use quinn::{Connection, ConnectionError, TransportErrorCode};
 
 use crate::identity::NodeId;
-use crate::text::Safe;
 use crate::transport::{CLOSE_DIAL_TIMEOUT, CLOSE_DISTRUSTED, CLOSE_DONE, CLOSE_REFUSED};
 use crate::trust::CertificateError;
 use crate::trust::policy::ProofError;

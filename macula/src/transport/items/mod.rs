@@ -21,6 +21,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
+use nebula_util::sync::Mutex;
 use quinn::RecvStream;
 
 pub use self::buffer::ItemBuffer;
@@ -32,7 +33,6 @@ use self::slots::CallSlots;
 pub(crate) use self::slots::MethodLimit;
 use super::link::ProtocolViolation;
 use crate::limits::{ADMITTED_WINDOW, ITEM_WINDOW, MAX_DECLARED_STREAMING_CALLS};
-use crate::sync::Mutex;
 use crate::wire::{FrameDecoder, Headers, ItemStreamId, StreamReplyState};
 
 /// An error that terminates an item stream, in either direction.

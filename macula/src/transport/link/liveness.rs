@@ -10,11 +10,11 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
+use nebula_util::sync::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::PeerLink;
-use crate::sync::Mutex;
 use crate::transport::congestion::acknowledged_packets;
 use crate::wire::Message;
 

@@ -11,7 +11,7 @@ use quinn::udp::EcnCodepoint;
 use quinn::{AsyncTimer, AsyncUdpSocket, Runtime, TokioRuntime};
 use tokio::time::{Instant, Sleep};
 
-use crate::sync::{Mutex, MutexGuard};
+use nebula_util::sync::{Mutex, MutexGuard};
 
 /// Capacity of a socket's queue, in datagrams.
 pub(super) const QUEUE_LIMIT: usize = 4096;

@@ -16,6 +16,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::{Context, Poll, ready};
 
 use nebula_util::discard::Discard as _;
+use nebula_util::sync::Mutex;
 use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, UdpPoller};
 use tokio::sync::{Notify, oneshot};
@@ -26,7 +27,6 @@ use super::frame::{self, HEADER_BYTES, LinkToken, RelayFrame};
 use super::node_addr::NodeIdPrefix;
 use super::table::{Forwarding, PeerAddr, PendingProbes, RelayTable};
 use crate::reports::{TrafficCount, TrafficCounter};
-use crate::sync::Mutex;
 
 /// Maximum number of socket reads before yielding, when all received packets are for other nodes.
 const MAX_READS: usize = 32;

@@ -29,13 +29,13 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::task::{Context, Poll, Waker};
 
 use nebula_util::discard::Discard as _;
+use nebula_util::sync::Mutex;
 use tokio::sync::oneshot;
 
 use self::policy::{SocketAction, SocketPolicy, SocketState};
 pub(super) use self::reader::SocketReader;
 pub(super) use self::writer::{SocketCloseReason, SocketWriter};
 use super::tunnel::ByteStream;
-use crate::sync::Mutex;
 
 /// What carries the calls between two nodes: see [`Mesh::transport`](crate::Mesh::transport).
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]

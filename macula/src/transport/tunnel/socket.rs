@@ -12,6 +12,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
+use nebula_util::sync::Mutex;
 use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, UdpPoller};
 use tokio::sync::{Notify, mpsc, watch};
@@ -23,7 +24,6 @@ use super::{ProxyFailure, TunnelId, is_tunnel};
 use crate::limits::{
     Limits, MAX_QUEUED_TUNNEL_READS, SHORT_TUNNEL_QUEUE_BYTES, TUNNEL_QUEUE_BYTES,
 };
-use crate::sync::Mutex;
 use crate::transport::MemoryNetwork;
 
 /// Grace period for the packets with which QUIC closes a connection.

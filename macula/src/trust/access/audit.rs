@@ -3,13 +3,13 @@
 //! Every administrative call is logged. A repeated denial is logged once a minute, with a count.
 
 use nebula_util::fnv::{FNV_OFFSET, fnv1a};
+use nebula_util::sync::Mutex;
+use nebula_util::text::Safe;
 use tokio::time::Instant;
 use tracing::field::{DisplayValue, display};
 
 use super::{Denial, Permission, Principal};
 use crate::incidents::{IncidentKind, IncidentLog, Occurrence};
-use crate::sync::Mutex;
-use crate::text::Safe;
 use crate::trust::SpiffeId;
 use crate::util::log_throttle::{LogSubject, LogTopic, PeerLogThrottle};
 

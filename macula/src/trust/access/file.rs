@@ -7,12 +7,12 @@ use std::fmt::Display;
 use std::ops::Range;
 
 use nebula_util::text::space_hint;
+use nebula_util::text::{self, Safe, is_hidden};
 use serde::Deserialize;
 use toml::Spanned;
 
 use super::policy::{NumberedRule, Rules};
 use super::{AccessPolicy, MAX_RULES, PolicyMode, PolicyStatus, Rule};
-use crate::text::{self, Safe, is_hidden};
 use crate::trust::certificates::identities::{IdentityRule, IdentityTable};
 
 /// Maximum length of a rule in bytes. A denial quotes it.

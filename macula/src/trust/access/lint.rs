@@ -6,12 +6,12 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use macula_selector::closest;
+use nebula_util::text::Safe;
 
 use super::Permission;
 use super::policy::{NumberedRule, RuleTable, Rules};
 use super::rule::matches_pattern;
 use crate::directory::ServiceRecord;
-use crate::text::Safe;
 
 /// A rule that can never match, and why.
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]

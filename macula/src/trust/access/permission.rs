@@ -9,7 +9,8 @@
 
 use std::fmt;
 
-use crate::text::Safe;
+use nebula_util::text::Safe;
+
 use crate::wire_keys::FEED_EVENT_METADATA;
 
 /// Something that a policy can grant.

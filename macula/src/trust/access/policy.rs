@@ -8,6 +8,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use nebula_util::text::Safe;
 use serde::{Deserialize, Serialize};
 
 use super::lint::Flaw;
@@ -15,7 +16,6 @@ use super::permission::is_open_event;
 use super::{Permission, Rule, Subject, Verdict, rule};
 use crate::directory::ServiceRecord;
 use crate::identity::NodeId;
-use crate::text::Safe;
 use crate::trust::certificates::identities::IdentityRule;
 use crate::trust::certificates::signed::CertificateRules;
 use crate::trust::{Certificate, Role};

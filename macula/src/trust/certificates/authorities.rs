@@ -10,6 +10,7 @@
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
+use nebula_util::text::Safe;
 use nebula_util::utc::Utc;
 use rustls::pki_types::{CertificateDer, TrustAnchor};
 use webpki::EndEntityCert;
@@ -17,7 +18,6 @@ use webpki::EndEntityCert;
 use super::svid;
 use super::time::{MAX_TIME, is_ca_expiry_near, is_due_for_renewal, system_time};
 use super::x509::Fields;
-use crate::text::Safe;
 use crate::trust::SpiffeId;
 
 /// Trust anchors, and the fields of their certificates that an anchor lacks.

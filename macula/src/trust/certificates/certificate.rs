@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime};
 
+use nebula_util::text::Safe;
 use serde::{Deserialize, Serialize};
 
 use super::time::{is_ca_expiry_near, is_due_for_renewal, system_time, unix_seconds};
-use crate::text::Safe;
 use crate::trust::{CertificateError, Role, SpiffeId};
 
 /// The last quarter of an intermediate CA's validity can be years, of which only the end is urgent.

@@ -5,9 +5,9 @@
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
+use nebula_util::text::Safe;
 use serde::{Deserialize, Serialize};
 
-use crate::text::Safe;
 use crate::trust::{CertificateError, Role, SpiffeId};
 
 const SCHEME: &str = "spiffe://";

@@ -6,11 +6,11 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
 
+use nebula_util::text::{Safe, is_hidden};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use serde::{Deserialize, Serialize};
 
 use crate::identity::realm::check_name;
-use crate::text::{Safe, is_hidden};
 
 /// The limits of the SPIFFE specification, in bytes.
 const MAX_URI_BYTES: usize = 2048;

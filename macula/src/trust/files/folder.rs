@@ -13,6 +13,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::SystemTime;
 
+use nebula_util::text;
 use nebula_util::utc::Utc;
 use rustls::pki_types::pem::{self, PemObject as _};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -22,7 +23,6 @@ use zeroize::Zeroizing;
 use crate::identity::crypto::provider;
 use crate::identity::file::{PrivateFile, failed};
 use crate::identity::{FileError, NodeId};
-use crate::text;
 use crate::trust::access::load;
 use crate::trust::certificates::authorities::{Authority, CaBundle};
 use crate::trust::certificates::signed::{

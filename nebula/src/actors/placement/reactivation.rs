@@ -15,8 +15,8 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use macula::rpc::RpcError;
-use macula::text::Safe;
 use nebula_util::backoff::Backoff;
+use nebula_util::text::Safe;
 use tokio::time::{Instant, sleep};
 
 use super::exchange::Message;

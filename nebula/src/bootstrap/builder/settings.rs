@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use macula::directory::{MAX_NODE_NAME_BYTES, MAX_TAG_BYTES, MAX_TAGS};
 use macula::identity::SecretKey;
-use macula::text::Safe;
 use macula::{KeySource, MemoryNetwork, NodeKind};
+use nebula_util::text::Safe;
 
 use super::NodeBuilder;
 use super::method_access::method_access;

@@ -12,8 +12,8 @@ use std::task::Context;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use macula::sync::Mutex;
 use nebula_util::log_throttle::LogThrottle;
+use nebula_util::sync::Mutex;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use macula::identity::NodeId;
-use macula::sync::Mutex;
 use nebula_util::log_throttle::LogThrottle;
+use nebula_util::sync::Mutex;
 use tokio::time::Instant;
 
 use crate::call::reply::NodeRef;

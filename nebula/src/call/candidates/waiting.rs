@@ -12,7 +12,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use macula::directory::View;
-use macula::text::Safe;
+use nebula_util::text::Safe;
 use tokio::time::{Instant, sleep_until};
 
 use super::{Candidates, NoCandidates, cancelled};

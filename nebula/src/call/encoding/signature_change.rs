@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use macula::Mesh;
 use macula::identity::NodeId;
-use macula::sync::Mutex;
 use nebula_codec::Format;
 use nebula_codec::wire::decode;
+use nebula_util::sync::Mutex;
 use tokio::time::{Instant, timeout_at};
 
 use crate::contract::info::MethodInfo;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use macula::identity::NodeId;
 use macula::rpc::STREAMING_CALLS;
-use macula::text::Safe;
+use nebula_util::text::Safe;
 
 use crate::cluster::logic::snapshot::{NodeRef, Path};
 use crate::contract::status::Status;

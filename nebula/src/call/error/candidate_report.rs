@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use macula::text::Safe;
+use nebula_util::text::Safe;
 
 use crate::call::error::attempt_log::AttemptLog;
 use crate::contract::error::Error;

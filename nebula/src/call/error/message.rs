@@ -3,7 +3,7 @@
 use std::fmt;
 
 use macula::rpc::STREAMING_CALLS;
-use macula::text::Safe;
+use nebula_util::text::Safe;
 
 use super::CallError;
 use super::attempt::{Attempt, Executed, Outcome};

@@ -208,7 +208,7 @@ fn call_error_text_contains_no_control_characters_from_other_nodes() {
     ]);
     for error in all {
         for shown in [format!("{error}"), format!("{error:#}")] {
-            let hidden = |c| c != '\n' && macula::text::is_hidden(c);
+            let hidden = |c| c != '\n' && nebula_util::text::is_hidden(c);
             assert!(!shown.contains(hidden) && !shown.contains("\nroot"), "{shown:?}");
         }
         assert!(!format!("{error}").contains('\n'), "{error}");

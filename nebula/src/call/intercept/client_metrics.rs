@@ -1,7 +1,7 @@
 use std::collections::BTreeMap;
 
-use macula::sync::RwLock;
 use metrics::{Histogram, Unit, describe_histogram, histogram};
+use nebula_util::sync::RwLock;
 
 use crate::call::intercept::{FinishedCall, Interceptor};
 

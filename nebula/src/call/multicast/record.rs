@@ -175,8 +175,9 @@ impl FanoutCall {
             }
             match self.targets.roster.as_ref().filter(|roster| !roster.absences.is_empty()) {
                 Some(roster) => write!(f, "; {}", roster.absences),
-                None => (coverage.missing.iter().take(MAX_NAMES_IN_MESSAGE))
-                    .try_for_each(|name| write!(f, "; {} is missing", macula::text::Safe(name))),
+                None => (coverage.missing.iter().take(MAX_NAMES_IN_MESSAGE)).try_for_each(|name| {
+                    write!(f, "; {} is missing", nebula_util::text::Safe(name))
+                }),
             }
         });
         self.record_outcome(record, outcome, &message);

@@ -19,7 +19,7 @@ use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Wake, Waker, ready};
 
 use futures_util::FutureExt as _;
-use macula::sync::Mutex;
+use nebula_util::sync::Mutex;
 
 use super::FanoutCall;
 use crate::call::background::BackgroundGuard;

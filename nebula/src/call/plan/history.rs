@@ -12,8 +12,8 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use macula::Mesh;
 use macula::identity::NodeId;
-use macula::sync::Mutex;
 use nebula_util::fnv::{FNV_OFFSET, fnv1a};
+use nebula_util::sync::Mutex;
 use tokio::time::Instant;
 
 use crate::call::encoding::NegotiatedEncoding;

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use macula::identity::NodeId;
-use macula::sync::Mutex;
+use nebula_util::sync::Mutex;
 use tokio::time::{Instant, timeout_at};
 
 use crate::call::method::CalledMethod;

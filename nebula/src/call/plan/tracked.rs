@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use macula::identity::NodeId;
 use macula::rpc::{Headers, Phase};
-use macula::text::Safe;
+use nebula_util::text::Safe;
 use tokio::time::Instant;
 
 use crate::call::plan::calling_node::CallingNode;

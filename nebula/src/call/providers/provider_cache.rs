@@ -12,8 +12,8 @@ use std::sync::{Arc, OnceLock};
 use arc_swap::ArcSwap;
 use macula::directory::{Provider, View};
 use macula::identity::NodeId;
-use macula::sync::Mutex;
 use nebula_util::collect::CollectMap as _;
+use nebula_util::sync::Mutex;
 
 use crate::call::reply::NodeRef;
 use crate::cluster::Selector;

@@ -9,7 +9,7 @@
 use std::convert::Infallible;
 use std::fmt;
 
-use macula::text::Safe;
+use nebula_util::text::Safe;
 
 use crate::call::error::CallError;
 use crate::call::error::attempt::{Executed, Outcome};

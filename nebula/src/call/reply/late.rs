@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream, Stream, StreamExt as _};
-use macula::sync::Mutex;
+use nebula_util::sync::Mutex;
 use tokio::sync::Notify;
 
 use super::{Entry, NodeRef, Votes};

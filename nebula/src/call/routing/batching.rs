@@ -14,7 +14,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use macula::identity::NodeId;
-use macula::sync::Mutex;
+use nebula_util::sync::Mutex;
 use tokio::time::Instant;
 
 /// How long a batch stays open after its first call.

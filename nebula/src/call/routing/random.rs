@@ -10,7 +10,7 @@ use std::hash::Hash;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
-use macula::sync::Mutex;
+use nebula_util::sync::Mutex;
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 

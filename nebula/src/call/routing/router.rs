@@ -14,8 +14,8 @@ use std::sync::atomic::{AtomicBool, AtomicU32};
 use std::time::Duration;
 
 use macula::identity::NodeId;
-use macula::sync::Mutex;
 use nebula_util::fnv::method_id;
+use nebula_util::sync::Mutex;
 use rand::Rng;
 use tokio::time::Instant;
 

@@ -13,8 +13,8 @@ use std::sync::Arc;
 
 use macula::directory::{MAX_METADATA, MAX_METADATA_VALUE_BYTES, NodeStatus, ServiceRecord, View};
 use macula::identity::NodeId;
-use macula::text::{Safe, is_hidden};
 use nebula_util::collect::CollectMap as _;
+use nebula_util::text::{Safe, is_hidden};
 use serde::{Deserialize, Serialize};
 
 use crate::contract::info::{ServiceInfo, is_internal_service};

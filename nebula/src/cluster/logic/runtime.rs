@@ -10,7 +10,7 @@
 
 use std::time::Duration;
 
-use macula::text::is_hidden;
+use nebula_util::text::is_hidden;
 use serde::{Deserialize, Serialize};
 
 /// The maximum length of a version string, in bytes.

@@ -12,11 +12,11 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
 
-use macula::text::decode;
 use macula_selector::topology::{MAX_FILE, NodeTags, TopologyError, check, declare, from_toml};
 pub(crate) use macula_selector::topology::{name_fault, tag_fault};
 use macula_selector::{Selector, SelectorParseError, UnknownInSelector};
 use nebula_util::fnv::{FNV_OFFSET, fnv1a};
+use nebula_util::text::decode;
 
 use crate::contract::error::{Error, impl_into_error};
 

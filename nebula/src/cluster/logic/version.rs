@@ -6,7 +6,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
-use macula::text::Safe;
+use nebula_util::text::Safe;
 use semver::{Version, VersionReq};
 
 use crate::contract::error::impl_into_error;

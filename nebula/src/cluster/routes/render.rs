@@ -4,7 +4,7 @@
 
 use std::fmt;
 
-use macula::text::Safe;
+use nebula_util::text::Safe;
 
 use super::{NodeState, Route, RouteCell, RouteNode, Routes};
 use crate::cluster::short_name;

@@ -12,7 +12,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use macula::sync::Mutex;
+use nebula_util::sync::Mutex;
 
 use super::{Caller, with_call_state};
 

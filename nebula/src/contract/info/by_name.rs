@@ -7,10 +7,10 @@ use std::any::TypeId;
 use std::collections::{BTreeMap, BTreeSet};
 
 use macula::directory::MAX_NAME_BYTES;
-use macula::sync::Mutex;
-use macula::text::{Safe, is_hidden};
 use nebula_util::collect::CollectMap as _;
 use nebula_util::fnv::method_id;
+use nebula_util::sync::Mutex;
+use nebula_util::text::{Safe, is_hidden};
 
 use super::{MethodInfo, ServiceInfo};
 

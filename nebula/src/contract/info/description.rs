@@ -8,10 +8,10 @@
 use std::fmt;
 use std::time::Duration;
 
-use macula::text::Safe;
 use macula_selector::Selector;
 #[cfg(feature = "json")]
 use nebula_schema::SchemaDefinitions;
+use nebula_util::text::Safe;
 use serde::{Deserialize, Serialize};
 
 use super::{MethodInfo, ServiceInfo};

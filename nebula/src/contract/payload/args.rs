@@ -8,7 +8,6 @@
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
 use bytes::Bytes;
-use macula::text::Safe;
 use nebula_codec::Format;
 use nebula_codec::cbor::{self, put_head, put_text};
 use nebula_codec::read::{self, ReadError, take_map_head};
@@ -19,6 +18,7 @@ use nebula_codec::wire::{Malformed, Unencodable, Wire, decode, encode, expect_en
 #[cfg(feature = "json")]
 use nebula_schema::{ReadFn, read_value};
 use nebula_util::fnv::{FNV_OFFSET, fnv1a};
+use nebula_util::text::Safe;
 use serde::de::IgnoredAny;
 
 use super::codec::CallCodec;

@@ -20,11 +20,11 @@ use std::cell::Cell;
 
 use bytes::Bytes;
 use macula::rpc::{HandlerError, Headers};
-use macula::text::Safe;
 use nebula_codec::vectored::{VectoredBody, encode_vectored};
 use nebula_codec::wire::Unencodable;
 use nebula_codec::{Format, shared_body};
 use nebula_util::panics::catch_panic;
+use nebula_util::text::Safe;
 
 use crate::contract::payload::types::TypesKey;
 use crate::contract::payload::values::{CallPayload, TypedPayload};

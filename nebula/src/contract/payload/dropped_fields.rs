@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use macula::sync::Mutex;
-use macula::text::Safe;
 use macula::{IncidentKind, Mesh};
 use nebula_codec::dropped_fields::{DroppedField, strict_if, watch};
+use nebula_util::sync::Mutex;
+use nebula_util::text::Safe;
 
 use super::codec::CallCodec;
 use crate::contract::info::MethodInfo;

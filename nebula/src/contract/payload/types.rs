@@ -7,9 +7,9 @@
 use std::any::TypeId;
 use std::collections::BTreeMap;
 
-use macula::sync::RwLock;
 use nebula_codec::shape::ShapeError;
 use nebula_util::fnv::{fnv1a, fnv1a_text};
+use nebula_util::sync::RwLock;
 
 use super::method::Method;
 use crate::contract::info::MethodInfo;

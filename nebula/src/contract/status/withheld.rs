@@ -4,8 +4,8 @@ use std::cell::Cell;
 use std::mem::DropGuard;
 use std::time::Duration;
 
-use macula::sync::Mutex;
 use nebula_util::log_throttle::LogThrottle;
+use nebula_util::sync::Mutex;
 use tokio::time::Instant;
 
 use super::value::{Reference, Status};

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use macula::rpc::{Answer, Executed, HandlerError, Incoming, RpcError};
-use macula::text::Safe;
+use nebula_util::text::Safe;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout_at};
 

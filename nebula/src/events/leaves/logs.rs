@@ -12,9 +12,9 @@ use std::time::Duration;
 
 use macula::identity::NodeId;
 use macula::rpc::{HandlerError, RpcError};
-use macula::sync::Mutex;
 use macula::trust::access::Permission;
 use nebula_util::discard::Discard as _;
+use nebula_util::sync::Mutex;
 use tokio::sync::oneshot;
 
 use super::logic::hub_log::EventLog;

@@ -29,6 +29,7 @@ pub(crate) mod logs;
 #[cfg(feature = "fleets")]
 pub(crate) mod push;
 pub(crate) mod receive;
+mod relay_topic;
 pub(crate) mod replicate;
 pub(crate) mod session;
 #[cfg(feature = "fleets")]

@@ -23,8 +23,8 @@ use macula::HUB;
 use macula::directory::{NodeRecord, NodeStatus};
 use macula::identity::NodeId;
 use macula::rpc::{Answer, HandlerError, Incoming, RpcError};
-use macula::sync::Mutex;
 use nebula_util::fnv::method_id;
+use nebula_util::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::logic::upload_sessions::{MAX_CHUNK_BYTES, UploadSessions};

@@ -13,8 +13,8 @@ use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, Stream, StreamExt as _};
 use macula::directory::{NodeRecord, NodeStatus};
-use macula::sync::Mutex;
 use macula::{HUB, is_hub};
+use nebula_util::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 

@@ -8,9 +8,9 @@ use futures_util::StreamExt as _;
 use macula::fleet::Leaf;
 use macula::identity::NodeId;
 use macula::rpc::HandlerError;
-use macula::sync::Mutex;
 use macula::trust::access::Permission;
 use nebula_util::event_store::CompactedLog;
+use nebula_util::sync::Mutex;
 use tokio::sync::MutexGuard;
 use tokio::time::{Instant, timeout};
 
@@ -21,8 +21,7 @@ use crate::events::leaves::upkeep::{KnownGroups, Receivers};
 use crate::events::leaves::{clock, session};
 use crate::events::outcomes::logic::receipt::{DeliveryOutcome, EventDestination, Receipt};
 use crate::events::publishing::logic::subscribing_nodes::{
-    EVENT_SERVICE_PREFIX, EventTypeKeys, SubscribingNodes, group_service,
-    read_subscribers_of_leaves,
+    EVENT_SERVICE_PREFIX, EventTypeKeys, SubscribingNodes, read_subscribers_of_leaves,
 };
 use crate::events::publishing::pending::ensure_publishing;
 use crate::events::publishing::receivers::load_subscribing_nodes;
@@ -278,31 +277,6 @@ pub(crate) async fn open(
 }
 
 impl Topic {
-    /// Whether this is a hub's topic for the events of its leaves.
-    pub(crate) fn is_relay(&self) -> bool {
-        self.type_keys == EventTypeKeys::RELAYED
-    }
-
-    /// Whether to keep the events of a group without workers, which the leaves no longer have. The
-    /// queue is suspended, unless its workers may be running and it blocks no other receiver.
-    pub(crate) fn awaits_workers(&self, node: &Node, name: &str) -> bool {
-        let may_run = Receivers::may_exist(node, &group_service(&self.service, name));
-        let is_known = KnownGroups::for_node(node)
-            .names(node, &self.service)
-            .iter()
-            .any(|known| known == name);
-
-        let mut outbox = self.outbox.lock();
-        let is_only_receiver = outbox.count_receivers(&[]) == 0;
-        let Some(group) = outbox.groups.get_mut(name) else { return false };
-        let stays_open =
-            group.has_workers || may_run && (is_only_receiver || group.queue.is_half_empty());
-
-        // An empty queue is closed one period later, when no upload can race with that.
-        let was_suspended = std::mem::replace(&mut group.is_suspended, !stays_open);
-        stays_open || is_known && !(was_suspended && group.queue.is_idle())
-    }
-
     /// Waits until every group, or `only` one, has capacity for a batch of these bytes. A leaf with a
     /// backlog sends full batches, which cannot use the reserve, so it costs the other leaves
     /// nothing. The guard keeps the uploads on other threads from taking that capacity.

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use macula::directory::FEED_EVENT_METADATA;
 use macula::identity::NodeId;
-use macula::sync::Mutex;
+use nebula_util::sync::Mutex;
 use tokio::sync::mpsc;
 
 use super::json::to_json;

@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use macula::sync::Mutex;
+use nebula_util::sync::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 

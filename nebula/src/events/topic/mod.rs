@@ -26,9 +26,9 @@ use std::time::SystemTime;
 
 use bytes::Bytes;
 use macula::identity::NodeId;
-use macula::sync::{Mutex, RwLock};
 use nebula_codec::Format;
 use nebula_util::fnv::fnv1a;
+use nebula_util::sync::{Mutex, RwLock};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 

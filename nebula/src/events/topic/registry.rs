@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use macula::sync::RwLock;
+use nebula_util::sync::RwLock;
 use tokio_util::sync::CancellationToken;
 
 use super::Topic;

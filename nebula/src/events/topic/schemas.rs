@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
 
-use macula::sync::Mutex;
 use nebula_schema::standalone_schema;
+use nebula_util::sync::Mutex;
 use serde_json::Value;
 
 use crate::events::event::{Event, EventInfo};

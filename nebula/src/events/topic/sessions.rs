@@ -6,7 +6,7 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
-use macula::sync::Mutex;
+use nebula_util::sync::Mutex;
 
 use crate::events::imports::logic::positions::SenderLosses;
 use crate::events::subscribing::logic::sequence::BatchSequencer;

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use macula::identity::NodeId;
-use macula::sync::Mutex;
+use nebula_util::sync::Mutex;
 use tokio::time::Instant;
 
 use crate::call::reply::NodeRef;

@@ -8,7 +8,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use macula::sync::Mutex;
+use nebula_util::sync::Mutex;
 use tokio::time::Instant;
 
 const MAX_CHECKPOINTS: usize = 256;

@@ -147,7 +147,7 @@ fn check(text: &str) -> Result<(), PatternErrorKind> {
     if segments > MAX_SEGMENTS {
         return Err(PatternErrorKind::TooManySegments(segments));
     }
-    if let Some(c) = text.chars().find(|c| c.is_whitespace() || macula::text::is_hidden(*c)) {
+    if let Some(c) = text.chars().find(|c| c.is_whitespace() || nebula_util::text::is_hidden(*c)) {
         return Err(PatternErrorKind::Character(c));
     }
 

@@ -18,11 +18,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, join_all};
-use macula::sync::Mutex;
 use nebula_codec::Format;
 use nebula_util::cancel::SpawnOnDrop;
 use nebula_util::discard::Discard as _;
 use nebula_util::panics::panicked;
+use nebula_util::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::Instrument as _;
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use hashlink::LruCache;
 use macula::identity::NodeId;
-use macula::sync::Mutex;
+use nebula_util::sync::Mutex;
 use tokio::sync::OnceCell;
 
 use super::located::Located;

@@ -14,8 +14,8 @@ use macula::fleet::Leaf;
 use macula::identity::NodeId;
 use macula::rpc::NodeClock;
 use macula::rpc::RpcError;
-use macula::sync::Mutex;
 use macula::trust::access::Permission;
+use nebula_util::sync::Mutex;
 use rand::seq::SliceRandom;
 use tokio::time::Instant;
 

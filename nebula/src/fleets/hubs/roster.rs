@@ -7,8 +7,8 @@ use std::time::Duration;
 use macula::Mesh;
 use macula::directory::{NodeRecord, View};
 use macula::identity::NodeId;
-use macula::sync::Mutex;
 use macula::{HUB, is_hub};
+use nebula_util::sync::Mutex;
 use tokio::time::Instant;
 
 use super::protocol::{Gap, Listing};

@@ -12,7 +12,7 @@ use std::time::Duration;
 use futures_util::stream::{self, BoxStream, StreamExt as _};
 use macula::identity::NodeId;
 use macula::rpc::RpcError;
-use macula::sync::Mutex;
+use nebula_util::sync::Mutex;
 use tokio::time::{Instant, sleep_until};
 
 use self::changes::{CHANGES, Changes, ChangesRequest, list_changes};

@@ -6,7 +6,7 @@
 use std::fs;
 use std::time::{Duration, SystemTime};
 
-use macula::sync::Mutex;
+use nebula_util::sync::Mutex;
 use tokio::time::Instant;
 
 /// If the wall clock and `Instant` diverge by this much, the machine may have been suspended.

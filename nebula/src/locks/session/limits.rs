@@ -4,9 +4,9 @@
 use std::fmt;
 use std::time::Duration;
 
-use macula::sync::Mutex;
-use macula::text::Safe;
 use nebula_util::log_throttle::LogThrottle;
+use nebula_util::sync::Mutex;
+use nebula_util::text::Safe;
 use tokio::time::{Instant, timeout};
 
 use super::voters::VoterClient;

@@ -16,8 +16,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use macula::discard::Discard as _;
-use macula::sync::Mutex;
+use nebula_util::discard::Discard as _;
+use nebula_util::sync::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;

@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use macula::discard::Discard as _;
-use macula::sync::Mutex;
+use nebula_util::discard::Discard as _;
+use nebula_util::sync::Mutex;
 use tokio::sync::{Notify, Semaphore, SemaphorePermit, oneshot};
 use tokio::time::sleep;
 

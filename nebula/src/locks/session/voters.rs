@@ -5,9 +5,9 @@ use std::future::IntoFuture;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use macula::discard::Discard as _;
 use macula::identity::NodeId;
-use macula::text::Safe;
+use nebula_util::discard::Discard as _;
+use nebula_util::text::Safe;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 

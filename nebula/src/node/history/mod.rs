@@ -6,8 +6,8 @@ pub(crate) mod figures;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use macula::sync::Mutex;
 use macula::{Incident, Mesh};
+use nebula_util::sync::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::history::figures::MetricsLog;

@@ -27,8 +27,8 @@ use std::time::Duration;
 use macula::MethodCalls;
 use macula::identity::NodeId;
 use macula::rpc::CallCounts;
-use macula::sync::Mutex;
 use nebula_util::fnv::method_id;
+use nebula_util::sync::Mutex;
 use tokio::time::Instant;
 
 use self::edge::{CallEdge, Describe, FinishedCalls};

@@ -12,8 +12,8 @@ use std::sync::OnceLock;
 use bytes::Bytes;
 use macula::rpc::Headers;
 use macula::rpc::admission::PRIORITY_HEADER;
-use macula::sync::Mutex;
 use nebula_util::fnv::{FNV_OFFSET, fnv1a};
+use nebula_util::sync::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use super::CacheConfig;

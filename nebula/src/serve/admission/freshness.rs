@@ -19,7 +19,7 @@ use macula::directory::View;
 use macula::directory::standing::{ResyncPhase, service_hash};
 use macula::identity::NodeId;
 use macula::rpc::MAX_HEADER_VALUE_BYTES;
-use macula::sync::Mutex;
+use nebula_util::sync::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
 

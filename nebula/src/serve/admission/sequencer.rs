@@ -15,7 +15,7 @@ use std::task::{Context, Poll, Waker};
 
 use macula::identity::NodeId;
 use macula::rpc::Progress;
-use macula::sync::Mutex;
+use nebula_util::sync::Mutex;
 
 /// The outstanding tickets of each key.
 #[derive(Debug, Default)]

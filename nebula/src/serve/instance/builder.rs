@@ -11,7 +11,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use macula::sync::Mutex;
+use nebula_util::sync::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 

@@ -5,7 +5,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
-use macula::sync::Mutex;
+use nebula_util::sync::Mutex;
 use tokio::sync::Notify;
 
 use super::readiness::ReadyState;

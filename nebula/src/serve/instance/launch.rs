@@ -12,11 +12,11 @@ use std::time::SystemTime;
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
-use macula::sync::Mutex;
-use macula::text::Safe;
 use macula::trust::access::Permission;
 use nebula_util::discard::Discard as _;
 use nebula_util::panics::panic_message;
+use nebula_util::sync::Mutex;
+use nebula_util::text::Safe;
 use tokio::runtime::Handle;
 
 use super::builder::{ImplementationSource, Service};

@@ -38,7 +38,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use macula::sync::Mutex;
+use nebula_util::sync::Mutex;
 
 use super::plugin::chain::PluginChain;
 use super::plugin::erased::HostedPlugin;

@@ -10,7 +10,7 @@ use std::sync::{Arc, Weak};
 
 use arc_swap::ArcSwapOption;
 use macula::identity::NodeId;
-use macula::sync::RwLock;
+use nebula_util::sync::RwLock;
 
 use crate::contract::context::current_service;
 use crate::contract::info::{MethodInfo, ServiceInfo};

@@ -5,7 +5,7 @@ use std::fmt;
 use std::time::Duration;
 
 use macula::rpc::{Phase, RpcError};
-use macula::text::Safe;
+use nebula_util::text::Safe;
 
 use crate::contract::status::Status;
 

@@ -6,7 +6,7 @@ use std::task::{Context as TaskContext, Poll};
 use std::time::Duration;
 
 use macula::rpc::{CallControl, HandlerError, Headers, ItemWriter, ItemsError, StopReason};
-use macula::sync::Mutex;
+use nebula_util::sync::Mutex;
 
 use crate::contract::payload::streams::output::EncodedItems;
 use crate::contract::payload::values::TypedPayload;

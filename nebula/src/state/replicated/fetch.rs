@@ -21,9 +21,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use macula::identity::NodeId;
-use macula::sync::Mutex;
 use nebula_codec::Format;
 use nebula_util::backoff::Backoff;
+use nebula_util::sync::Mutex;
 use rand::seq::SliceRandom as _;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};

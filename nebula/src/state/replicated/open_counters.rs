@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 
-use macula::sync::RwLock;
+use nebula_util::sync::RwLock;
 
 use super::logic::replica::Replica;
 use super::logic::store::decode_i64;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use macula::sync::Mutex;
+use nebula::extend::util::Mutex;
 use nebula::testing::ms;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::http::Extensions;
-use macula::sync::Mutex;
+use nebula::extend::util::Mutex;
 use nebula::prelude::*;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{oneshot, watch};

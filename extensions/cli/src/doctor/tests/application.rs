@@ -12,7 +12,7 @@ use axum::body::Body;
 use axum::http::Request;
 use axum::response::Response;
 use futures_util::StreamExt as _;
-use macula::sync::Mutex;
+use nebula::extend::util::Mutex;
 use nebula::prelude::*;
 use nebula::testing::{Cluster, TestNode};
 use nebula::{Headers, Service, event, stream};

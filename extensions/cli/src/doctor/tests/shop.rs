@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 
 use futures_util::StreamExt as _;
-use macula::sync::Mutex;
 use nebula::extend::diagnostics::IncidentKind;
+use nebula::extend::util::Mutex;
 use nebula::prelude::*;
 use nebula::stream;
 use nebula::testing::{Cluster, TestNode, TestNodeBuilder};

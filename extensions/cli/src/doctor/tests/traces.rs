@@ -5,7 +5,7 @@ use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use macula::sync::Mutex;
+use nebula::extend::util::Mutex;
 use test_support::isolate;
 use tokio::time::sleep;
 use tracing::Subscriber;

@@ -6,7 +6,7 @@ use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::SeqCst;
 
 use futures_util::future::join_all;
-use macula::sync::Mutex;
+use nebula::extend::util::Mutex;
 use nebula::prelude::*;
 use nebula::stream::Stream;
 use nebula::testing::ms;

@@ -14,7 +14,7 @@ use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::{AcquireError, OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 use tokio::task::block_in_place;
 
-use crate::sync::Mutex;
+use nebula_util::sync::Mutex;
 
 static SHARED_PERMITS: Semaphore = Semaphore::const_new(256);
 static RESERVED_PERMITS: Semaphore = Semaphore::const_new(128);

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use macula::text::Safe;
+use nebula_util::text::Safe;
 
 use super::{MemberState, Roster};
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use macula::Mesh;
 use macula::identity::NodeId;
-use macula::text::Safe;
+use nebula_util::text::Safe;
 
 use crate::cluster::logic::gauges::GaugeValues;
 use crate::cluster::logic::runtime::Runtime;

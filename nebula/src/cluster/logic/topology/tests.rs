@@ -192,7 +192,7 @@ fn topology_limits_names_and_tags() {
 
 #[test]
 fn topology_and_mesh_agree_on_hidden_characters() {
-    let differs = |c: &char| macula_selector::is_hidden(*c) != macula::text::is_hidden(*c);
+    let differs = |c: &char| macula_selector::is_hidden(*c) != nebula_util::text::is_hidden(*c);
     assert_eq!((char::MIN..=char::MAX).find(differs), None);
 }
 

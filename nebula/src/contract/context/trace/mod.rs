@@ -20,9 +20,9 @@ use std::time::Duration;
 
 use macula::rpc::Headers;
 use macula::rpc::admission::PRIORITY_HEADER;
-use macula::sync::Mutex;
 use nebula_util::discard::Discard as _;
 use nebula_util::log_throttle::LogThrottle;
+use nebula_util::sync::Mutex;
 use tokio::time::Instant;
 
 use self::spans::spans_enabled;

@@ -9,7 +9,7 @@
 
 use std::fmt;
 
-use macula::text::Safe;
+use nebula_util::text::Safe;
 use serde::de::{DeserializeOwned, Deserializer as _, MapAccess, Visitor};
 use serde_json::value::RawValue;
 

@@ -9,9 +9,9 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
 
 use macula::rpc::CallControl;
-use macula::sync::Mutex;
 use nebula_codec::shape::ShapeError;
 use nebula_codec::wire::Wire;
+use nebula_util::sync::Mutex;
 
 use super::incoming::Incoming;
 use super::item::ItemDecoder;

@@ -13,7 +13,7 @@ use std::task::{Context as TaskContext, Poll, ready};
 
 use futures_util::{Stream, StreamExt};
 use macula::rpc::ItemBuffer;
-use macula::sync::Mutex;
+use nebula_util::sync::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
 use super::item::{CALL_ENCODING, write_item};

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use macula::rpc::RpcError;
-use macula::text::Safe;
 use macula::trust::access::Denial;
 use nebula_util::backoff::Backoff;
+use nebula_util::text::Safe;
 
 pub(crate) const BACKOFF: Backoff =
     Backoff::new(Duration::from_millis(100), Duration::from_secs(30));

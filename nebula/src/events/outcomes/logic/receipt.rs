@@ -7,8 +7,8 @@
 
 use std::sync::Arc;
 
-use macula::sync::Mutex;
 use nebula_util::discard::Discard as _;
+use nebula_util::sync::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use cache::flags::FlagsClient;
 use e2e::PATIENCE;
-use macula::sync::Mutex;
+use nebula::extend::util::Mutex;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::sync::RwLock;

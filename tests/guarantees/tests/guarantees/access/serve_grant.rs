@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use futures_util::future::join_all;
-use macula::sync::Mutex;
 use nebula::Service;
+use nebula::extend::util::Mutex;
 use nebula::prelude::*;
 use nebula_jobs::testing::MemoryStore;
 use nebula_voter::Voter;

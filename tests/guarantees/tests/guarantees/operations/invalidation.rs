@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
-use macula::sync::Mutex;
+use nebula::extend::util::Mutex;
 use nebula::nodes::{Events, NodeEvent};
 use nebula::plugin::{Host, Inbound, Plugin, Refusal};
 use nebula::prelude::*;

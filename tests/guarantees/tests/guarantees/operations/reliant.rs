@@ -5,7 +5,7 @@ use std::error::Error;
 use std::time::Duration;
 
 use futures_util::{FutureExt as _, TryFutureExt as _};
-use macula::sync::Mutex;
+use nebula::extend::util::Mutex;
 use nebula::prelude::*;
 use nebula::pubsub::Received;
 use nebula::shared::{Counter, Key, Presence};

@@ -14,7 +14,7 @@ use axum::http::Extensions;
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use macula::MemoryNetwork;
-use macula::sync::Mutex;
+use nebula::extend::util::Mutex;
 use nebula::prelude::*;
 use nebula::testing::TestNode;
 use tempfile::TempDir;

@@ -15,8 +15,8 @@ use e2e::soak::layout::{
 use e2e::soak::records::{Fact, Failure, Operation, Record as _, VIOLATION, now};
 use e2e::{Lifeline, PATIENCE, monotonic_us};
 use macula::identity::NodeId;
-use macula::sync::Mutex;
 use nebula::extend::diagnostics::WorkReport;
+use nebula::extend::util::Mutex;
 use nebula::lock::FencingToken;
 use nebula::prelude::*;
 use nebula::pubsub::Event;
