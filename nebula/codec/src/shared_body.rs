@@ -7,6 +7,7 @@
 //! messages.
 
 use std::cell::RefCell;
+use std::mem::DropGuard;
 
 use bytes::Bytes;
 
@@ -23,7 +24,10 @@ pub fn read<T>(body: &Bytes, read: impl FnOnce(&[u8]) -> T) -> T {
     if body.len() < MIN_SHARED_BYTES {
         return read(body);
     }
-    let _previous = PreviousBodyGuard(replace_body(Some(body.clone())));
+
+    // Decoding is reentrant: a `Deserialize` impl may decode another body.
+    let _restore =
+        DropGuard::new(replace_body(Some(body.clone())), |previous| drop(replace_body(previous)));
     read(body)
 }
 
@@ -40,16 +44,6 @@ pub(crate) fn share_or_copy(bytes: &[u8]) -> Bytes {
     let shared =
         is_long.then(|| CURRENT_BODY.try_with(|body| body.borrow().as_ref().and_then(shared)));
     shared.and_then(Result::ok).flatten().unwrap_or_else(|| Bytes::copy_from_slice(bytes))
-}
-
-/// Restores the previous body on drop. Decoding is reentrant: a `Deserialize` impl may decode
-/// another body.
-struct PreviousBodyGuard(Option<Bytes>);
-
-impl Drop for PreviousBodyGuard {
-    fn drop(&mut self) {
-        replace_body(self.0.take());
-    }
 }
 
 fn replace_body(body: Option<Bytes>) -> Option<Bytes> {

@@ -4,6 +4,7 @@
 //! but still too long, so the transport rejects it as it would reject the whole.
 
 use std::cell::Cell;
+use std::mem::DropGuard;
 
 thread_local! {
     static LIMIT: Cell<usize> = const { Cell::new(usize::MAX) };
@@ -17,16 +18,7 @@ const OVERSHOOT: usize = 1024;
 /// Runs `encode` with a limit, in bytes. The caller must not use an encoding that exceeds it.
 #[inline]
 pub fn with_size_limit<T>(limit: usize, encode: impl FnOnce() -> T) -> T {
-    struct Restore(usize);
-
-    impl Drop for Restore {
-        #[inline]
-        fn drop(&mut self) {
-            LIMIT.set(self.0);
-        }
-    }
-
-    let _restore = Restore(LIMIT.replace(limit));
+    let _restore = DropGuard::new(LIMIT.replace(limit), |previous| LIMIT.set(previous));
     encode()
 }
 

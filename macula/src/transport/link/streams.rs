@@ -70,17 +70,16 @@ impl PeerLink {
             return Ok(Delivery(None));
         }
 
-        // If the write fails or is cancelled, the guard resets the stream. quinn would finish a
-        // dropped stream instead.
-        let mut stream = ResetOnDrop(Some(self.connection.open_uni().await?));
-        if let Some(stream) = stream.0.as_mut() {
-            self.send_buffer.write_all(stream, &mut message.into_chunks(tail)).await?;
-        }
-        let mut stream = stream.0.take();
-        if let Some(stream) = stream.as_mut() {
-            stream.finish().discard("the stream is still open");
-        }
-        Ok(Delivery(stream))
+        // If the write fails or is cancelled, quinn would finish the dropped stream, and the
+        // truncated message would look complete.
+        let mut stream = DropGuard::new(self.connection.open_uni().await?, |mut stream| {
+            stream.reset(CLOSE_DONE).discard("the stream has already ended");
+        });
+        self.send_buffer.write_all(&mut stream, &mut message.into_chunks(tail)).await?;
+
+        let mut stream = DropGuard::dismiss(stream);
+        stream.finish().discard("the stream is still open");
+        Ok(Delivery(Some(stream)))
     }
 
     /// Returns whether the peer has received the whole message.
@@ -157,18 +156,6 @@ impl PeerLink {
                 self.socket.record_load(frame.len());
                 return self.dispatch(Message::decode(frame)?, handler, &mut Instant::now());
             }
-        }
-    }
-}
-
-/// Resets the stream on drop unless it was taken out, so that a truncated message cannot look
-/// complete.
-struct ResetOnDrop(Option<SendStream>);
-
-impl Drop for ResetOnDrop {
-    fn drop(&mut self) {
-        if let Some(stream) = self.0.as_mut() {
-            stream.reset(CLOSE_DONE).discard("the stream has already ended");
         }
     }
 }

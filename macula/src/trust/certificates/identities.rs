@@ -125,7 +125,7 @@ fn is_plain(segment: &str) -> bool {
 }
 
 fn is_placeholder(segment: &str) -> bool {
-    segment.strip_prefix('{').and_then(|rest| rest.strip_suffix('}')).is_some_and(is_plain)
+    segment.strip_circumfix('{', '}').is_some_and(is_plain)
 }
 
 #[cfg(test)]

@@ -87,21 +87,21 @@ impl Topology {
     /// Returns the errors of `from_toml` with the path, and I/O errors.
     pub fn from_file(path: impl AsRef<Path>) -> Result<Self, TopologyError> {
         let path = path.as_ref();
-        let read = || -> io::Result<String> {
-            let mut bytes = Vec::new();
-            // Read one byte past the limit to detect an oversized file.
-            File::open(path)?.take(MAX_FILE + 1).read_to_end(&mut bytes)?;
-            if bytes.len() as u64 > MAX_FILE {
-                return Ok(String::from_utf8_lossy(&bytes).into_owned());
-            }
-            decode(&bytes).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
-        };
-        let text = read().map_err(|source| TopologyError::Read { path: path.into(), source })?;
-        let declared = Self::from_toml(&text).and_then(|topology| {
-            if topology.nodes.is_empty() { Err(TopologyError::Empty) } else { Ok(topology) }
-        });
-        declared
-            .map_err(|error| TopologyError::InFile { path: path.into(), error: Box::new(error) })
+        let unreadable = |source| TopologyError::Read { path: path.into(), source };
+        let in_file = |error| TopologyError::InFile { path: path.into(), error: Box::new(error) };
+
+        // Read one byte past the limit to detect an oversized file.
+        let mut bytes = Vec::new();
+        let file = File::open(path).map_err(unreadable)?;
+        file.take(MAX_FILE + 1).read_to_end(&mut bytes).map_err(unreadable)?;
+        if bytes.len() as u64 > MAX_FILE {
+            return Err(in_file(TopologyError::TooLarge));
+        }
+
+        let text = decode(&bytes)
+            .map_err(|error| unreadable(io::Error::new(io::ErrorKind::InvalidData, error)))?;
+        let topology = Self::from_toml(&text).map_err(in_file)?;
+        if topology.nodes.is_empty() { Err(in_file(TopologyError::Empty)) } else { Ok(topology) }
     }
 
     /// Reads `name tag tag`, one line for each node: the format of the macro and of the wire.

@@ -125,8 +125,7 @@ async fn operator_lists_calls_and_updates_leaves() {
         fleet.leaf("#3", "us", &seed),
     );
     fleet.wait_for("nodes --leaves --table", "3 leaves, 0 silent: 3 on hub-1").await;
-    let inventory = "\u{feff}till-2\r\ntill-9\r\n".encode_utf16().flat_map(u16::to_le_bytes);
-    fs::write(fleet.dir.path().join("tills"), Vec::from_iter(inventory)).unwrap();
+    fs::write(fleet.dir.path().join("tills"), "\u{feff}till-2\r\ntill-9\r\n").unwrap();
     fs::write(fleet.dir.path().join("empty"), "\n").unwrap();
     for (line, status, expected) in [
         ("nodes --leaves --on &eu --table", 0, "2 leaves"),

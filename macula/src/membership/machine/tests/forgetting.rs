@@ -1,7 +1,7 @@
 //! Tests which nodes the membership state machine retains, and for how long.
 
 use super::super::*;
-use crate::membership::RecordVersionHint;
+use crate::membership::{MembershipInput, RecordVersionHint};
 
 const MAX_MEMBERS: usize = 8;
 
