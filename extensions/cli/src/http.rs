@@ -1,8 +1,8 @@
 //! The listener and the DNS rebinding protection of the dashboard and the gateway.
 //!
-//! A request whose `Host` is not this machine is rejected.
-//! Without the check, another site could resolve its own name to 127.0.0.1, and its pages could
-//! then read the responses of a loopback-only server.
+//! A request whose `Host` is not this machine is rejected. Without the check, another site could
+//! resolve its own name to 127.0.0.1, and its pages could then read the responses of a
+//! loopback-only server.
 
 use std::net::SocketAddr;
 

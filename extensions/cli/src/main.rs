@@ -2,6 +2,9 @@
 //!
 //! Most commands connect as a hidden node, which is invisible to the cluster. `gateway`, `relay`
 //! and `bridge` join as members.
+//!
+//! [`cli`] parses the command line and [`connect`](mod@connect) finds the cluster. [`survey`] queries
+//! the nodes, [`rows`] and [`doctor`] interpret their reports, and [`output`] prints the result.
 
 #![cfg_attr(not(test), warn(clippy::let_underscore_must_use, clippy::unused_result_ok))]
 

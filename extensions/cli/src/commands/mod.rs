@@ -1,4 +1,4 @@
-//! The commands, in the groups of `nebula --help`. `doctor` and `dashboard` have their own folders.
+//! The commands, apart from `doctor` and `dashboard`, which have their own folders.
 
 pub(crate) mod admin;
 pub(crate) mod call;

@@ -145,8 +145,8 @@ fn group_by_cause(findings: &[Finding], dependencies: &Dependencies) -> Vec<Caus
             causes.push(Cause { roots: Vec::new(), consequences: Vec::new() });
             causes.len() - 1
         });
-        let Cause { roots, consequences } = &mut causes[owner];
 
+        let Cause { roots, consequences } = &mut causes[owner];
         for index in reach {
             if owners[index].is_none() {
                 owners[index] = Some(owner);

@@ -226,7 +226,7 @@ pub(crate) mod samples {
     use nebula::nodes::NodeId;
     use serde_json::{Value, json};
 
-    use super::ReportResponse;
+    use crate::survey::ReportResponse;
 
     pub(crate) fn seconds(seconds: u64) -> Value {
         json!({ "secs": seconds, "nanos": 0 })

@@ -8,7 +8,7 @@ use nebula::{CallError, Node};
 use serde_json::{Value, json};
 
 use crate::error::{CommandResult, request_error};
-use crate::output::{self, Output, age, join_limited};
+use crate::output::{self, Output, age, join_limited, schemas};
 use crate::rows::{
     MemberState, NodeRow, incident_rows, node_rows, served_rows, service_rows, wait_for_metrics,
 };
@@ -159,9 +159,7 @@ pub(crate) async fn describe(node: &Node, service: &str, output: Output) -> Comm
         Output::Json => output::json(&json!(description)),
         Output::Table => {
             output::line(&description.to_string())?;
-            crate::output::schemas::lines(&description)
-                .iter()
-                .try_for_each(|line| output::line(line))
+            schemas::lines(&description).iter().try_for_each(|line| output::line(line))
         }
     }
 }

@@ -83,9 +83,9 @@ fn render_list(routes: &Routes) -> Vec<String> {
         let nodes = columns.iter().filter_map(|index| routes.nodes.get(*index));
         nodes.map(|node| truncate(&node.name, 40)).collect()
     };
+
     let methods = routes.methods.len();
     let nodes = routes.nodes.len();
-
     let mut lines = vec![format!("{methods} methods on {nodes} nodes"), String::new()];
     for ((service, serving, broken), methods) in &groups {
         let count = serving.len();

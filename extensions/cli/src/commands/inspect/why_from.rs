@@ -1,6 +1,6 @@
 //! `why --from`, which shows how one calling node routes a method.
 
-use nebula::extend::diagnostics::RouteCandidate;
+use nebula::extend::diagnostics::{OutgoingCalls, RouteCandidate};
 use nebula::{Node, Selector};
 use serde_json::json;
 
@@ -33,28 +33,18 @@ pub(crate) async fn why_from(
         let error = message_without_advice(&error);
         not_run(format!("cannot get the view of {from}: {error}"))
     })?;
-    let mut reports = reports(&responses);
 
     // The caller's report may take longer than the others are awaited.
+    let mut reports = reports(&responses);
     reports.retain(|(name, _)| *name != from);
     reports.extend(report.iter().map(|report| (from, report)));
     let failing = failing_providers(&reports, &name, Some(from));
 
-    let mut recent = report.as_ref().map(|report| report.outgoing.clone()).unwrap_or_default();
-    recent.retain(|calls| calls.service == method.service && calls.method == method.method);
-
-    // The recent calls to a node, and how many of them returned an error or got no reply.
-    let counts = |candidate: &RouteCandidate| {
-        let calls_to_node = recent.iter().filter(|calls| calls.node_id == Some(candidate.id));
-        calls_to_node.fold([0_u64; 3], |[calls, errors, failed], edge| {
-            let calls = calls.saturating_add(edge.calls).saturating_add(edge.unanswered);
-            let failed = failed.saturating_add(edge.failed).saturating_add(edge.unanswered);
-            [calls, errors.saturating_add(edge.errors), failed]
-        })
-    };
-
+    let outgoing = report.as_ref().map_or(&[][..], |report| &report.outgoing);
+    let counts = |candidate: &RouteCandidate| recent_counts(outgoing, method, candidate);
     let round_trip_us =
         |candidate: &RouteCandidate| u64::try_from(candidate.round_trip?.as_micros()).ok();
+
     if output == Output::Json {
         let order = view.candidates.iter().map(|candidate| {
             let [calls, errors, failed] = counts(candidate);
@@ -91,6 +81,21 @@ pub(crate) async fn why_from(
     });
     let headings = ["NODE", "LOAD", "IN FLIGHT", "RTT", "CALLS", "ERRORS", "FAILED", "STATE"];
     output::table(&headings, &["RTT", "IN FLIGHT", "LOAD"], candidates.chain(excluded))
+}
+
+/// The recent calls to a node, and how many of them returned an error or got no reply.
+fn recent_counts(
+    outgoing: &[OutgoingCalls],
+    method: &MethodName,
+    candidate: &RouteCandidate,
+) -> [u64; 3] {
+    let edges = outgoing.iter().filter(|edge| edge.node_id == Some(candidate.id));
+    let edges = edges.filter(|edge| edge.service == method.service && edge.method == method.method);
+    edges.fold([0; 3], |[calls, errors, failed], edge| {
+        let calls = edge.calls.saturating_add(edge.unanswered).saturating_add(calls);
+        let failed = edge.failed.saturating_add(edge.unanswered).saturating_add(failed);
+        [calls, edge.errors.saturating_add(errors), failed]
+    })
 }
 
 /// `cause` is set if the method is failing on the node.

@@ -1,4 +1,4 @@
-//! The commands `cookie`, `ca`, `cert` and `revoke`.
+//! The commands `cookie`, `ca`, `cert`, `revoke` and `policy`.
 
 mod authority;
 mod holders;

@@ -16,7 +16,9 @@ use super::warning_rules::{DUPLICATE_KEY_SECONDS, ONGOING_SECONDS, rule};
 use crate::doctor::finding::{Finding, notice, passed};
 use crate::doctor::subject::{Subject, Trouble};
 use crate::doctor::traffic::calls::busy_actor_remedy;
+use crate::doctor::traffic::cycles;
 use crate::doctor::traffic::slots::slot_holders;
+use crate::doctor::trust::ca_expiry_remedy;
 use crate::output::age;
 use crate::rows::{Edge, IncidentRow, MemberState, NodeRow, edges};
 use crate::survey::ClusterSnapshot;
@@ -99,7 +101,7 @@ fn classify(incident: &IncidentRow, snapshot: &ClusterSnapshot) -> Option<Findin
             REVOKED_REMEDY
         }
         IncidentKind::CertificateExpiring => {
-            crate::doctor::trust::ca_expiry_remedy(&incident.subject).unwrap_or(rule.remedy)
+            ca_expiry_remedy(&incident.subject).unwrap_or(rule.remedy)
         }
         IncidentKind::MissingImport if incident.cause == Some(IncidentCause::RejectedByPeer) => {
             "replace the certificate of the bridge's outer node, which is in `--outer-certs`"
@@ -235,8 +237,7 @@ fn explain_overload(
             Subject::work(WorkKind::Call, method, Trouble::Overloaded { culprit }, nodes);
     }
 
-    let remedy =
-        crate::doctor::traffic::cycles::remedy(snapshot, method).or(remedy).or(finding.remedy);
+    let remedy = cycles::remedy(snapshot, method).or(remedy).or(finding.remedy);
     Finding { remedy, ..finding }
 }
 

@@ -190,13 +190,7 @@ fn describe(
         && served.is_some_and(|work| work.causes().contains_key("activation"));
     let phrase =
         if cannot_activate { "cannot activate some actors" } else { failure_phrase(*cause) };
-    let mut text = format!("`{name}` {phrase}");
-    if !nodes.is_empty() {
-        text += &format!(" on {}", join_limited(&nodes, 4));
-    }
-    if !nodes.is_empty() && !healthy.is_empty() {
-        text += &format!(", but not on {}", join_limited(&healthy, 4));
-    }
+    let mut text = format!("`{name}` {phrase}{}", describe_place(&nodes, &healthy));
 
     let callers_text = join_limited(&callers, 4);
     text += &match (failed, cause) {
@@ -210,12 +204,7 @@ fn describe(
         _ => format!("; {failed} of {calls} recent calls from {callers_text} failed"),
     };
 
-    let mut upstream = blocked_callers(method, failing);
-    upstream.remove(name);
-    if !upstream.is_empty() {
-        let upstream = Vec::from_iter(upstream.iter().map(|name| format!("`{name}`")));
-        text += &format!(", which makes {} time out", join_limited(&upstream, 4));
-    }
+    text.extend(describe_blocked(method, failing));
     let key = served.and_then(|work| work.reports().find_map(WorkReport::failing_key));
     if let Some(key) = key {
         text += &format!("; most failures are for the key `{}`", truncate(key, 100));
@@ -254,6 +243,23 @@ fn describe(
         is_masked: failed == 0 && !fails_multicasts && *cause != FailureCause::Cancelled,
     });
     notice(FindingId::CallsFailing, text, remedy).about(subject).problem_if(method.is_problem())
+}
+
+fn describe_place(failing: &[&str], healthy: &[&str]) -> String {
+    let on = |nodes: &[&str]| format!(" on {}", join_limited(nodes, 4));
+    match (failing, healthy) {
+        ([], _) => String::new(),
+        (_, []) => on(failing),
+        _ => format!("{}, but not{}", on(failing), on(healthy)),
+    }
+}
+
+/// A clause that names the other methods which time out because of this one.
+fn describe_blocked(method: &FailingMethod<'_>, failing: &[FailingMethod<'_>]) -> Option<String> {
+    let mut upstream = blocked_callers(method, failing);
+    upstream.remove(&method.name);
+    let names = join_limited(upstream.iter().map(|name| format!("`{name}`")), 4);
+    (!upstream.is_empty()).then(|| format!(", which makes {names} time out"))
 }
 
 fn unique_names<'r>(names: impl Iterator<Item = &'r str>) -> Vec<&'r str> {

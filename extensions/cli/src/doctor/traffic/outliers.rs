@@ -39,8 +39,8 @@ pub(super) fn error_outliers(
             let peer_calls = all_calls - calls;
             let node_percent = percent(*errors, *calls);
             let peer_percent = percent(all_errors - errors, peer_calls);
-            let edges = by_target.get(&(name.clone(), Some(*node))).map_or(&[][..], Vec::as_slice);
 
+            let edges = by_target.get(&(name.clone(), Some(*node))).map_or(&[][..], Vec::as_slice);
             // Callers send few calls to an ejected node, so its earlier successes hide its errors.
             let ejection_errors = edges.iter().filter_map(|edge| edge.ejecting_error());
             let is_ejected = ejection_errors.count() > 0;
