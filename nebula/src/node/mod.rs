@@ -165,8 +165,14 @@ impl Node {
         &self.shared.extensions
     }
 
-    /// The underlying mesh.
+    /// The underlying mesh, for tests of nebula itself. It is exempt from semantic versioning.
+    #[cfg(feature = "testing")]
     pub fn mesh(&self) -> &Mesh {
+        &self.shared.calling_node.mesh
+    }
+
+    #[cfg(not(feature = "testing"))]
+    pub(crate) fn mesh(&self) -> &Mesh {
         &self.shared.calling_node.mesh
     }
 
