@@ -153,7 +153,7 @@ named_enum! {
     /// The certificate of this node or of a peer violates the X509-SVID rules, or this node's
     /// `ca.crt` needs attention. The subject is the warning.
     CertificateFlawed = "certificate_flawed",
-    /// This node has failed for 20 s to replicate its [DHT](crate::dht) records to the named node.
+    /// This node has failed for 20 s to replicate its DHT records to the named node.
     DhtNotReplicated = "dht_not_replicated",
     /// This hub has rejected a leaf, because it has its maximum number of leaves.
     HubFull = "hub_full",

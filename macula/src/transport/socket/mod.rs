@@ -37,7 +37,7 @@ pub(super) use self::reader::SocketReader;
 pub(super) use self::writer::{SocketCloseReason, SocketWriter};
 use super::tunnel::ByteStream;
 
-/// What carries the calls between two nodes: see [`Mesh::transport`](crate::Mesh::transport).
+/// What carries the calls between two nodes.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 #[non_exhaustive]
 pub enum Transport {
