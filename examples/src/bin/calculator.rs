@@ -119,7 +119,7 @@ impl Plugin for Float {
     }
 }
 
-#[derive(Deserialize, Serialize)]
+#[derive(Deserialize, PartialEq, Serialize)]
 struct Rounding {
     decimals: u32,
 }

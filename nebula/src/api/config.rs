@@ -30,7 +30,7 @@
 //! #         left + right
 //! #     }
 //! # }
-//! #[derive(serde::Deserialize, serde::Serialize)]
+//! #[derive(serde::Deserialize, serde::Serialize, PartialEq)]
 //! struct Store {
 //!     path: String,
 //!     pool: u32,
@@ -79,24 +79,15 @@
 //! An environment prefix may contain letters, digits and single underscores. A variable cannot set
 //! a key with uppercase letters, but plugin names are matched case-insensitively.
 //!
-//! A section for a plugin that the service does not have is a warning in the file or the
-//! environment, because the plugin may be added later, and an error in the other layers.
+//! A section for a plugin that the service does not have is an error. A plugin that is added later
+//! gets its values when it is added.
 //!
 //! # Skipped fields
 //!
 //! The defaults are merged in their serialized form. While no layer changes a section, its value
-//! from code is used as is. Otherwise the change is rejected if the value has
-//!
-//! - a field with `skip`, or with `skip_serializing` that no layer sets, unless [`Schema::keep`]
-//!   copies it;
-//! - a string that serializes as a mask with `***` or `redacted`, unless a layer sets it or the
-//!   schema has `keep`;
-//! - a field that `skip_serializing_if` omits, and that would come back with another value.
-//!
-//! Serde does not reveal a skipped field, so it is detected by the size of its struct. **A field is
-//! missed, and so reset unless `keep` copies it,** if it fits into the struct's padding, as a `bool`
-//! may; if `skip_serializing_if` omits another field of the struct; and in tuple structs, in the
-//! variants of an enum, and in or beside a flattened field.
+//! from code is used as is. A change is rejected unless the defaults equal what is read back from
+//! that form, so a field that serde skips or masks is never reset. [`Schema::keep`] copies such a
+//! field. A default of NaN equals nothing, so use an `Option` instead.
 
 #[doc(no_inline)]
 pub use toml::{Table, Value};

@@ -23,7 +23,7 @@ pub(super) struct PluginSettings<C> {
 
 impl<C> PluginSettings<C>
 where
-    C: Clone + DeserializeOwned + Send + Serialize + Sync + 'static,
+    C: Clone + DeserializeOwned + PartialEq + Send + Serialize + Sync + 'static,
 {
     pub(super) fn new(defaults: C) -> Self {
         let effective = ArcSwap::from_pointee(defaults.clone());

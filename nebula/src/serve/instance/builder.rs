@@ -307,7 +307,7 @@ impl Service {
     /// Sets the type of the configuration and its default values.
     pub fn config<C>(self, defaults: C) -> Self
     where
-        C: DeserializeOwned + Serialize + Send + Sync + 'static,
+        C: DeserializeOwned + PartialEq + Serialize + Send + Sync + 'static,
     {
         self.schema(Schema::new(defaults))
     }

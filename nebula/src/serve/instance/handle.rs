@@ -254,8 +254,8 @@ impl ServiceHandle {
         self.instance.config.get(&SectionId::Plugin(plugin.into()))
     }
 
-    /// Overrides configuration values, given as a TOML string, a table, or a typed value via
-    /// [`Patch::of`]. Plugin sections are nested under `plugins`.
+    /// Overrides configuration values, given as a TOML string or a table.
+    /// Plugin sections are nested under `plugins`.
     ///
     /// Tables are merged, so a patch that omits an entry of a map does not remove it. To remove an
     /// entry that this method has added, call [`reset_config`](Self::reset_config) and set the other

@@ -96,7 +96,7 @@ pub trait Plugin: Send + Sync + 'static {
     /// use nebula::config::{Invalid, Schema};
     /// use nebula::plugin::Plugin;
     ///
-    /// #[derive(serde::Deserialize, serde::Serialize)]
+    /// #[derive(serde::Deserialize, serde::Serialize, PartialEq)]
     /// struct Threshold {
     ///     below: u32,
     /// }

@@ -62,15 +62,6 @@ impl ConfigError {
         let name = key.0.rsplit('.').next().unwrap_or_default();
         Self::at(key, format!("unknown key {key} {origin}{}", suggestion(name, "keys", known)))
     }
-
-    /// The error for a value from code that its `Serialize` impl does not write.
-    pub(super) fn unserialized(key: &Key) -> Self {
-        let message = format!(
-            "cannot merge {key}: its type skips or masks the value that is set in code; set it in \
-             a file, a variable or a TOML string, or make the type serialize it"
-        );
-        Self::at(key, message)
-    }
 }
 
 /// A validation error: a key and a message, for a well-typed configuration with invalid values.

@@ -1,4 +1,4 @@
-//! Adds to serialized defaults what `toml` leaves out: the fields that are `None` or skipped.
+//! Adds to serialized defaults what `toml` leaves out: the fields that are `None`.
 //!
 //! Without them, a default of `None` would become the `Some` of the field's `#[serde(default)]` as
 //! soon as a layer changes any other key.
@@ -7,7 +7,7 @@ use serde::de::value::Error;
 use serde::ser::{self, Serialize, Serializer};
 use toml::Value;
 
-use super::tree::{Base, Kind, Setting};
+use super::tree::{Kind, Setting};
 
 /// Completes `setting`, which is the serialized form of `value`.
 pub(super) fn add_omissions<T: Serialize + ?Sized>(value: &T, setting: &mut Setting) -> Outcome {
@@ -26,9 +26,9 @@ struct Walker<'a> {
 }
 
 impl Walker<'_> {
-    /// Moves to the entry `name`, which is added as `absent` if `toml` has left it out.
-    fn enter(self, name: &str, absent: Kind) -> Outcome<Self> {
-        let absent = Setting::new(absent, &self.setting.origin);
+    /// Moves to the entry `name`, which is added as `None` if `toml` has left it out.
+    fn enter(self, name: &str) -> Outcome<Self> {
+        let absent = Setting::new(Kind::None, &self.setting.origin);
         let Kind::Table(table) = &mut self.setting.kind else {
             return Err(ser::Error::custom("the value serializes differently each time"));
         };
@@ -45,7 +45,7 @@ impl Walker<'_> {
 
     fn entry<T: Serialize + ?Sized>(&mut self, name: &str, value: &T) -> Outcome {
         // A date is serialized as a struct, but stored as a scalar.
-        let Ok(entry) = self.reborrow().enter(name, Kind::None) else { return Ok(()) };
+        let Ok(entry) = self.reborrow().enter(name) else { return Ok(()) };
         value.serialize(entry)
     }
 
@@ -86,12 +86,7 @@ impl Serializer for Walker<'_> {
     pass! {
         self -> Self = self;
         serialize_seq(Option<usize>) serialize_tuple(usize) serialize_map(Option<usize>)
-        serialize_tuple_struct(&'static str, usize)
-    }
-
-    fn serialize_struct(self, _: &str, _: usize) -> Outcome<Self> {
-        self.setting.base = Base::Defaults;
-        Ok(self)
+        serialize_tuple_struct(&'static str, usize) serialize_struct(&'static str, usize)
     }
 
     fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Outcome {
@@ -110,11 +105,11 @@ impl Serializer for Walker<'_> {
     }
 
     fn serialize_tuple_variant(self, _: &str, _: u32, name: &str, _: usize) -> Outcome<Self> {
-        self.enter(name, Kind::None)
+        self.enter(name)
     }
 
     fn serialize_struct_variant(self, _: &str, _: u32, name: &str, _: usize) -> Outcome<Self> {
-        self.enter(name, Kind::None)
+        self.enter(name)
     }
 }
 
@@ -146,10 +141,6 @@ macro_rules! walk_fields {
 
             fn serialize_field<T: Serialize + ?Sized>(&mut self, name: &str, value: &T) -> Outcome {
                 self.entry(name, value)
-            }
-
-            fn skip_field(&mut self, name: &str) -> Outcome {
-                self.reborrow().enter(name, Kind::Skipped).map(drop)
             }
 
             pass!(self -> () = (); end());

@@ -4,40 +4,25 @@
 //! and its errors quote values, which may be secrets. So [`Reader`] adapts a [`Setting`] to serde's
 //! own value deserializers, and `serde_path_to_error` finds the key of an error.
 
-use std::cell::Cell;
 use std::fmt;
-use std::mem::Discriminant;
 
 use serde::de::value::{MapAccessDeserializer, MapDeserializer, SeqDeserializer};
 use serde::de::{
-    self, DeserializeOwned, DeserializeSeed, Deserializer, Expected, IntoDeserializer, MapAccess,
-    Unexpected, Visitor,
+    self, DeserializeOwned, Deserializer, Expected, IntoDeserializer, Unexpected, Visitor,
 };
 use serde_path_to_error::{Path, Segment};
 use toml::Value;
 
 use super::error::ConfigError;
-use super::tree::{Base, Key, Kind, ReadAs, Setting};
+use super::tree::{Key, Kind, ReadAs, Setting};
 
 /// The maximum length of a type's own error message, in characters.
 const MAX_CAUSE_CHARS: usize = 256;
 
-pub(super) struct Read<C> {
-    pub(super) value: C,
-    /// A struct of the defaults that has more fields than were read, so that some were reset.
-    pub(super) incomplete_struct: Option<&'static str>,
-}
-
 /// Deserializes the section at `root`.
-pub(super) fn read<C: DeserializeOwned>(
-    section: &Setting,
-    root: &Key,
-) -> Result<Read<C>, ConfigError> {
-    let incomplete_struct = &Cell::new(None);
-    match serde_path_to_error::deserialize(Reader { setting: section, incomplete_struct }) {
-        Ok(value) => Ok(Read { value, incomplete_struct: incomplete_struct.get() }),
-        Err(error) => Err(error.inner().locate(error.path(), section, root)),
-    }
+pub(super) fn read<C: DeserializeOwned>(section: &Setting, root: &Key) -> Result<C, ConfigError> {
+    serde_path_to_error::deserialize(Reader { setting: section })
+        .map_err(|error| error.inner().locate(error.path(), section, root))
 }
 
 /// Why a type has rejected a value. Only `Custom` can contain the value.
@@ -126,15 +111,12 @@ impl de::Error for Mismatch {
 #[derive(Clone, Copy)]
 struct Reader<'a> {
     setting: &'a Setting,
-    incomplete_struct: &'a Cell<Option<&'static str>>,
 }
 
 impl<'a> Reader<'a> {
     fn entries(self) -> MapDeserializer<'a, impl Iterator<Item = (&'a str, Self)>, Mismatch> {
-        let entries =
-            self.setting.entries().filter(|(_, entry)| !matches!(entry.kind, Kind::Skipped));
         MapDeserializer::new(
-            entries.map(move |(name, setting)| (&**name, Self { setting, ..self })),
+            self.setting.entries().map(|(name, setting)| (&**name, Self { setting })),
         )
     }
 
@@ -144,12 +126,6 @@ impl<'a> Reader<'a> {
 
     fn record(self, read_as: ReadAs) {
         self.setting.read_as.get_or_init(|| read_as);
-    }
-
-    /// Whether the fields of this table were all serialized from a struct of the defaults.
-    fn has_all_defaults(self) -> bool {
-        self.setting.base == Base::Defaults
-            && self.setting.entries().all(|(_, entry)| !matches!(entry.kind, Kind::Skipped))
     }
 }
 
@@ -172,7 +148,7 @@ impl<'a> Deserializer<'a> for Reader<'a> {
             Kind::Scalar(Value::Boolean(boolean)) => visitor.visit_bool(*boolean),
             Kind::Scalar(Value::Datetime(time)) => visitor.visit_str(&time.to_string()),
             Kind::Array(items) => {
-                let items = items.iter().map(move |setting| Self { setting, ..self });
+                let items = items.iter().map(|setting| Self { setting });
                 SeqDeserializer::new(items).deserialize_any(visitor)
             }
             Kind::Table(_) => visitor.visit_map(self.entries()),
@@ -222,7 +198,7 @@ impl<'a> Deserializer<'a> for Reader<'a> {
 
     fn deserialize_struct<V: Visitor<'a>>(
         self,
-        name: &'static str,
+        _: &'static str,
         fields: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Mismatch> {
@@ -237,17 +213,7 @@ impl<'a> Deserializer<'a> for Reader<'a> {
             _ => return Err(Mismatch::Expected("a table".into())),
         }
 
-        let mut entries = Measured { entries: self.entries(), bytes: 0 };
-        let value = visitor.visit_map(&mut entries)?;
-
-        // Serde does not reveal a skipped field, but the struct is then larger than the fields that
-        // were read. An adjacently tagged enum also comes here, and is as large as any variant.
-        let is_enum = size_of::<Discriminant<V::Value>>() > 1;
-        let bytes_read = entries.bytes.next_multiple_of(align_of::<V::Value>());
-        if !is_enum && bytes_read < size_of::<V::Value>() && self.has_all_defaults() {
-            self.incomplete_struct.set(Some(name));
-        }
-        Ok(value)
+        visitor.visit_map(self.entries())
     }
 
     fn deserialize_enum<V: Visitor<'a>>(
@@ -268,27 +234,5 @@ impl<'a> Deserializer<'a> for Reader<'a> {
         <W: Visitor<'a>>
         bool i8 i16 i32 i64 i128 u8 u16 u32 u64 u128 f32 f64 bytes byte_buf unit unit_struct tuple
         tuple_struct map ignored_any
-    }
-}
-
-/// The entries of a table, and the total size of the values that were read from it.
-struct Measured<A> {
-    entries: A,
-    bytes: usize,
-}
-
-impl<'a, A: MapAccess<'a>> MapAccess<'a> for Measured<A> {
-    type Error = A::Error;
-
-    fn next_key_seed<K: DeserializeSeed<'a>>(
-        &mut self,
-        seed: K,
-    ) -> Result<Option<K::Value>, A::Error> {
-        self.entries.next_key_seed(seed)
-    }
-
-    fn next_value_seed<T: DeserializeSeed<'a>>(&mut self, seed: T) -> Result<T::Value, A::Error> {
-        self.bytes += size_of::<T::Value>();
-        self.entries.next_value_seed(seed)
     }
 }

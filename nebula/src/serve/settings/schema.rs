@@ -13,10 +13,10 @@ use toml::{Table, Value};
 
 use super::error::{ConfigError, Invalid};
 use super::omissions::add_omissions;
-use super::read::{Read, read};
+use super::read::read;
 use super::sources::RESERVED_KEYS;
 use super::tree::{Key, Origin, Setting};
-use super::usage::{check_usage, find_mask};
+use super::usage::check_usage;
 
 /// The key of the table with the sections of the plugins.
 pub(super) const PLUGINS_KEY: &str = "plugins";
@@ -52,12 +52,13 @@ impl fmt::Display for SectionId {
 }
 
 /// The description of a configuration: a type that serde can serialize and deserialize, its default
-/// values, and optionally a validation.
+/// values, and optionally a validation. The type is `PartialEq`, so that no
+/// [skipped field](crate::config#skipped-fields) is reset unnoticed.
 ///
 /// ```
 /// use nebula::config::{Invalid, Schema};
 ///
-/// #[derive(serde::Deserialize, serde::Serialize)]
+/// #[derive(serde::Deserialize, serde::Serialize, PartialEq)]
 /// struct Store {
 ///     decimals: u8,
 /// }
@@ -72,6 +73,7 @@ pub struct Schema {
     defaults: AnyConfig,
     serialize_defaults: fn(&dyn Any) -> Result<Setting, String>,
     deserialize: fn(&Setting, &Key) -> Result<Deserialized, ConfigError>,
+    are_equal: fn(&dyn Any, &dyn Any) -> bool,
     validate: Box<dyn Fn(&dyn Any) -> Result<(), Invalid> + Send + Sync>,
     keep: Vec<KeepFn>,
 }
@@ -83,7 +85,6 @@ struct Deserialized {
     value: Box<dyn Any + Send + Sync>,
     /// `value`, serialized again.
     round_trip: Result<Table, toml::ser::Error>,
-    incomplete_struct: Option<&'static str>,
 }
 
 /// A merged section that is valid.
@@ -97,7 +98,7 @@ impl Schema {
     /// Creates a schema without further validation.
     pub fn new<C>(defaults: C) -> Self
     where
-        C: DeserializeOwned + Serialize + Send + Sync + 'static,
+        C: DeserializeOwned + PartialEq + Serialize + Send + Sync + 'static,
     {
         Self::checked(defaults, |_| Ok(()))
     }
@@ -109,12 +110,13 @@ impl Schema {
         check: impl Fn(&C) -> Result<(), Invalid> + Send + Sync + 'static,
     ) -> Self
     where
-        C: DeserializeOwned + Serialize + Send + Sync + 'static,
+        C: DeserializeOwned + PartialEq + Serialize + Send + Sync + 'static,
     {
         Self {
             defaults: Arc::new(defaults),
             serialize_defaults: serialize_defaults::<C>,
             deserialize: deserialize::<C>,
+            are_equal: |one, other| typed::<C>(one) == typed::<C>(other),
             validate: Box::new(move |value| check(typed(value))),
             keep: Vec::new(),
         }
@@ -126,7 +128,7 @@ impl Schema {
     /// A change fails if the defaults are not a `C`.
     ///
     /// ```
-    /// #[derive(serde::Deserialize, serde::Serialize)]
+    /// #[derive(serde::Deserialize, serde::Serialize, PartialEq)]
     /// struct Store {
     ///     pool: u32,
     ///     #[serde(skip)]
@@ -168,6 +170,7 @@ impl Schema {
         let value = if merged.to_table() == defaults {
             Arc::clone(&self.defaults)
         } else {
+            self.check_defaults(id)?;
             self.convert(&merged, &root)?
         };
 
@@ -194,28 +197,26 @@ impl Schema {
         Ok(defaults)
     }
 
-    /// Deserializes the section at `root`. Fails if that would lose a value.
+    /// Fails unless the defaults are the same after serialization, in which form they are merged.
+    fn check_defaults(&self, id: &SectionId) -> Result<(), ConfigError> {
+        let root = id.key();
+        let cause = match self.convert(&self.default_layer(id)?, &root) {
+            Ok(read) if (self.are_equal)(&*read, &*self.defaults) => return Ok(()),
+            Ok(_) => "serde skips or masks a field of its defaults, which would be reset; copy \
+                      that field with `Schema::keep`"
+                .to_owned(),
+            Err(error) => format!("its defaults cannot be read back: {error}"),
+        };
+        Err(ConfigError::at(&root, format!("cannot change the settings of {id}: {cause}")))
+    }
+
+    /// Deserializes the section at `root`. Fails if that would drop a key.
     fn convert(&self, merged: &Setting, root: &Key) -> Result<AnyConfig, ConfigError> {
-        let Deserialized { mut value, round_trip, incomplete_struct } =
-            (self.deserialize)(merged, root)?;
+        let Deserialized { mut value, round_trip } = (self.deserialize)(merged, root)?;
         let round_trip = round_trip.map_err(|cause| {
             ConfigError::new(format!("cannot serialize {root} as TOML: {cause}"))
         })?;
         check_usage(merged, Some(&Value::Table(round_trip)), root)?;
-
-        // With `keep`, the application restores what its types do not serialize.
-        if self.keep.is_empty() {
-            if let Some(key) = find_mask(merged, root) {
-                return Err(ConfigError::unserialized(&key));
-            }
-            if let Some(name) = incomplete_struct {
-                let message = format!(
-                    "cannot change {root}: `{name}` has a field that serde skips, which would be \
-                     reset; copy it with `Schema::keep`"
-                );
-                return Err(ConfigError::at(root, message));
-            }
-        }
 
         for copy in &self.keep {
             copy(&*self.defaults, &mut *value).map_err(|name| {
@@ -248,7 +249,7 @@ fn deserialize<C>(merged: &Setting, root: &Key) -> Result<Deserialized, ConfigEr
 where
     C: DeserializeOwned + Serialize + Send + Sync + 'static,
 {
-    let Read { value, incomplete_struct } = read::<C>(merged, root)?;
+    let value = read::<C>(merged, root)?;
     let round_trip = Table::try_from(&value);
-    Ok(Deserialized { value: Box::new(value), round_trip, incomplete_struct })
+    Ok(Deserialized { value: Box::new(value), round_trip })
 }

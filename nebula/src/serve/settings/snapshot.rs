@@ -1,6 +1,6 @@
 //! An immutable configuration, and the computation of the next one.
 //!
-//! Guarantee: applying changes has no side effects except warnings, and each section of the result
+//! Guarantee: applying changes has no side effects, and each section of the result
 //! is deserialized and validated.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -83,7 +83,8 @@ impl Snapshot {
             ConfigChange::Sources(sources) => {
                 self.file = self.split(sources.file)?;
                 self.environment = self.split(sources.environment)?;
-                self.warn_of_unknown_plugins();
+                self.known_sections(&self.file)?;
+                self.check_environment()?;
                 Ok(self.schemas.keys().cloned().collect())
             }
             ConfigChange::Start(patch) => {
@@ -159,16 +160,12 @@ impl Snapshot {
         }
     }
 
-    /// A file or the environment may configure a plugin that is added later, so this is no error.
-    fn warn_of_unknown_plugins(&self) {
-        let in_file = self.file.iter().filter(|(id, _)| !self.schemas.contains_key(id));
+    /// Fails if a variable names a plugin without a schema. Variables have no case.
+    fn check_environment(&self) -> Result<(), ConfigError> {
         let is_known = |id: &SectionId| self.schemas.keys().any(|known| lowercase(known) == *id);
-        for (id, values) in in_file.chain(self.environment.iter().filter(|(id, _)| !is_known(id))) {
-            tracing::warn!(
-                target: "nebula::service::config::cell",
-                error = %self.unknown_plugin(id, &values.origin),
-                "ignoring the settings of a plugin that the service does not have"
-            );
+        match self.environment.iter().find(|(id, _)| !is_known(id)) {
+            Some((id, values)) => Err(self.unknown_plugin(id, &values.origin)),
+            None => Ok(()),
         }
     }
 

@@ -10,15 +10,14 @@ use std::path::Path;
 use std::{fmt, iter};
 
 use nebula_util::text::{Safe, decode, space_hint};
+use serde::Deserialize as _;
 use serde::de::{DeserializeOwned, IntoDeserializer as _};
-use serde::{Deserialize as _, Serialize};
 use toml::de::{DeTable, DeValue};
 use toml::{Spanned, Table, Value};
 
 use super::error::ConfigError;
 use super::read::read;
 use super::tree::{Key, Kind, Origin, Setting};
-use super::usage::find_mask;
 
 const MAX_TEXT_BYTES: usize = 1 << 20;
 const MAX_DEPTH: usize = 32;
@@ -27,25 +26,13 @@ const MAX_VALUES: usize = 10_000;
 /// The top-level keys that only code can set.
 pub(super) const RESERVED_KEYS: [&str; 5] = ["class", "name", "paused", "silent", "version"];
 
-/// A partial override of a configuration: a TOML string, a [`Table`], or any value that serde can
-/// serialize as a table.
+/// A partial override of a configuration: a TOML string or a [`Table`].
 ///
 /// Tables merge by key, and any other value replaces. Plugin sections go under `plugins`.
 ///
 /// ```
-/// use nebula::config::{ConfigError, Patch};
-///
-/// #[derive(serde::Serialize)]
-/// struct Store {
-///     decimals: Option<u8>,
-///     currency: Option<String>,
-/// }
-///
-/// # fn main() -> Result<(), ConfigError> {
-/// let text: Patch = "decimals = 4\n[plugins.rate_limit]\nper_second = 500".into();
-/// let typed = Patch::of(&Store { decimals: Some(4), currency: None })?;
-/// # Ok(())
-/// # }
+/// let patch = nebula::config::Patch::from("decimals = 4\n[plugins.rate_limit]\nper_second = 500");
+/// # drop(patch);
 /// ```
 ///
 /// `Debug` does not show the values, because they may contain secrets.
@@ -59,24 +46,6 @@ enum Content {
 }
 
 impl Patch {
-    /// Creates a patch from a struct or a map. A field that is `None`, or that serde skips, is not
-    /// part of the patch, and so keeps its current value.
-    ///
-    /// # Errors
-    ///
-    /// Masked values, and values that TOML cannot represent: anything except a table with string
-    /// keys, integers over `i64::MAX`, and `None` in an array.
-    pub fn of(value: &impl Serialize) -> Result<Self, ConfigError> {
-        let table = Table::try_from(value).map_err(|error| {
-            ConfigError::new(format!("cannot serialize the patch as TOML: {error}"))
-        })?;
-        let values = Setting::from_value(table.clone().into(), &Origin::new("a patch"));
-        match find_mask(&values, &Key::default()) {
-            Some(key) => Err(ConfigError::unserialized(&key)),
-            None => Ok(table.into()),
-        }
-    }
-
     pub(super) fn parse(self, origin: &Origin) -> Result<Setting, ConfigError> {
         let values = match self.0 {
             Content::Text(text) => Document::new(&text, origin).parse()?,
@@ -139,7 +108,7 @@ impl Sources {
         environment.set_rank(1);
         merged.merge(environment);
         check_reserved(&merged)?;
-        Ok(read(&merged, &Key::default())?.value)
+        read(&merged, &Key::default())
     }
 }
 

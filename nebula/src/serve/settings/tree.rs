@@ -91,8 +91,6 @@ pub(super) enum Kind {
     Table(BTreeMap<String, Setting>),
     /// A default that is `None`, which TOML cannot express.
     None,
-    /// A default that `skip_serializing_if` has omitted.
-    Skipped,
 }
 
 /// What lies beneath a table.
@@ -100,8 +98,6 @@ pub(super) enum Kind {
 pub(super) enum Base {
     /// The table is merged into that of the lower layers, if they have one.
     LowerLayers,
-    /// The table is a struct of the defaults, with any later layers merged into it.
-    Defaults,
     /// The table has replaced another value, so it also replaces the lower layers. That keeps the
     /// merge associative: after `a.b = 1`, `a = 0` and `a.c = 1` there is no `a.b`.
     Nothing,
@@ -144,7 +140,7 @@ impl Setting {
                 Some(Value::Array(items.iter().flat_map(Self::to_value).collect()))
             }
             Kind::Table(_) => Some(Value::Table(self.to_table())),
-            Kind::None | Kind::Skipped => None,
+            Kind::None => None,
         }
     }
 
@@ -182,7 +178,7 @@ impl Setting {
     }
 
     pub(super) fn is_present(&self) -> bool {
-        !matches!(self.kind, Kind::None | Kind::Skipped)
+        !matches!(self.kind, Kind::None)
     }
 
     pub(super) fn as_str(&self) -> Option<&str> {
@@ -235,7 +231,7 @@ impl Setting {
         match &self.kind {
             Kind::Array(items) => format!("an array of length {}", items.len()),
             Kind::Table(_) => "a table".to_owned(),
-            Kind::None | Kind::Skipped => "no value".to_owned(),
+            Kind::None => "no value".to_owned(),
             Kind::Scalar(value) if self.is_secret(key) => format!("a hidden {}", value.type_str()),
             Kind::Scalar(Value::String(text)) => {
                 let shown = format!("{text:.MAX_SHOWN_CHARS$}");

@@ -1,4 +1,4 @@
-//! Checks that deserializing a section has neither dropped a key nor changed a default.
+//! Checks that deserializing a section has dropped no key.
 //!
 //! A plain struct names its fields when it is read. With `flatten`, `tag` and `untagged`, serde
 //! buffers the table instead and discards unknown keys unseen, so the result is serialized again:
@@ -40,9 +40,7 @@ pub(super) fn check_usage(
         };
 
         match entry.kind {
-            // The field's own default has taken the place of the skipped value.
-            Kind::Skipped if result.is_some() => return Err(ConfigError::unserialized(&key)),
-            Kind::Skipped | Kind::None => {}
+            Kind::None => {}
             _ if is_used => check_usage(entry, result, &key)?,
             _ if is_of_earlier_variant(entry, merged) => {}
             _ => return Err(unused(&key, entry, merged, table)),
@@ -81,13 +79,4 @@ fn unused(key: &Key, entry: &Setting, parent: &Setting, result: Option<&Table>) 
         _ => result.into_iter().flat_map(Table::keys).cloned().collect(),
     };
     ConfigError::unknown(key, &entry.origin, &known)
-}
-
-/// Returns the key of a string from code that looks like the mask of a secret.
-pub(super) fn find_mask(setting: &Setting, key: &Key) -> Option<Key> {
-    let is_mask = |text: &str| text.contains("***") || text.to_lowercase().contains("redacted");
-    if setting.rank == 0 && setting.as_str().is_some_and(is_mask) {
-        return Some(key.clone());
-    }
-    setting.children(key).find_map(|(key, child)| find_mask(child, &key))
 }

@@ -4,7 +4,7 @@ use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
 
-use nebula::config::{Invalid, Patch, Schema};
+use nebula::config::{Invalid, Schema, Table};
 use nebula::plugin::{Around, Hooks, Host, Plugin, Refusal, Updated};
 use nebula::{Children, Node, Service, ServiceError, ServiceHandle};
 use serde::{Deserialize, Serialize};
@@ -255,7 +255,7 @@ async fn service_built_by_a_factory_sees_its_merged_and_updated_configuration() 
     assert_eq!(client.add(0.0, 0.0).await.unwrap(), 8.0);
     let pool = Pool { size: 8, idle: 3 };
     assert_eq!(service.config::<Store>().unwrap().pool, pool);
-    let patch = Patch::of(&Store { path: "/srv".into(), pool: Pool { size: 16, idle: 3 } });
+    let patch = Table::try_from(Store { path: "/srv".into(), pool: Pool { size: 16, idle: 3 } });
     service.reconfigure(patch.unwrap()).await.unwrap();
     assert_eq!(client.add(0.0, 0.0).await.unwrap(), 16.0);
     assert_eq!(client.divide(0.0, 0.0).await.unwrap_err().to_string(), "/srv");

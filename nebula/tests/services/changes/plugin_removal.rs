@@ -12,7 +12,7 @@ use tokio::sync::Semaphore;
 
 use crate::services::fixture::{Notes, Plain, Site, SumsClient};
 
-#[derive(Deserialize, Serialize)]
+#[derive(Deserialize, PartialEq, Serialize)]
 struct Rounding {
     decimals: u32,
 }

@@ -88,7 +88,7 @@ impl Bank for Teller {
     }
 }
 
-#[derive(Deserialize, Serialize)]
+#[derive(Deserialize, PartialEq, Serialize)]
 struct Buffer {
     size: u32,
 }

@@ -15,7 +15,7 @@ use crate::services::fixture::{Notes, Plain, Site, SumsClient, until};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-#[derive(Deserialize, Serialize)]
+#[derive(Deserialize, PartialEq, Serialize)]
 struct Level {
     level: u32,
 }

@@ -73,7 +73,7 @@ impl SharedRecords {
     }
 }
 
-#[derive(Debug, Deserialize, Serialize)]
+#[derive(Debug, Deserialize, PartialEq, Serialize)]
 pub(crate) struct Size {
     pub(crate) size: u32,
 }

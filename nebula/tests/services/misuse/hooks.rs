@@ -157,7 +157,7 @@ async fn plugin_that_panics_in_name_or_config_is_rejected() {
     assert_eq!(client.add(1.0, 1.0).await.unwrap(), 2.0);
 }
 
-#[derive(Debug, Deserialize, Serialize)]
+#[derive(Debug, Deserialize, PartialEq, Serialize)]
 struct Size {
     size: u32,
 }

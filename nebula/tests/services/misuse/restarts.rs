@@ -21,7 +21,7 @@ const SECOND: Duration = Duration::from_secs(1);
 /// How long a slow plugin takes to stop, and to start.
 const HOOK_DURATION: Duration = Duration::from_secs(10);
 
-#[derive(Debug, Deserialize, Serialize)]
+#[derive(Debug, Deserialize, PartialEq, Serialize)]
 struct Starts {
     /// Whether the plugin can start.
     well: bool,

@@ -96,7 +96,7 @@ fn steps() -> impl Strategy<Value = Step> {
     ]
 }
 
-#[derive(Debug, Deserialize, Serialize)]
+#[derive(Debug, Deserialize, PartialEq, Serialize)]
 struct Limits {
     limit: u32,
 }

@@ -135,7 +135,7 @@ struct Tally {
     counted: Arc<Counted>,
 }
 
-#[derive(Debug, Deserialize, Serialize)]
+#[derive(Debug, Deserialize, PartialEq, Serialize)]
 struct Step {
     step: u64,
 }

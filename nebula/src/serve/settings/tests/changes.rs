@@ -142,19 +142,16 @@ fn plugin_sections_are_added_and_removed_with_the_plugin() {
 
 #[test]
 fn only_environment_variables_match_plugin_names_in_any_case() {
-    for (layer, expected) in [
-        (variable("U__PLUGINS__RATE__PER_SECOND", "7"), 7),
-        (file("plugins.rate.per_second = 7"), 100),
-    ] {
-        let cell = cell([limit_plugin("Rate"), layer]);
-        assert_eq!(cell.get::<Limit>(&plugin("Rate")).unwrap().per_second, expected);
-    }
+    let cell = cell([limit_plugin("Rate"), variable("U__PLUGINS__RATE__PER_SECOND", "7")]);
+    assert_eq!(cell.get::<Limit>(&plugin("Rate")).unwrap().per_second, 7);
+    assert_error(apply(&cell, file("plugins.rate.per_second = 7")), "did you mean `Rate`?");
 }
 
 #[test]
-fn start_and_runtime_values_for_an_unknown_plugin_are_rejected() {
-    let cell = cell([sources("plugins.limits.a = 5", &[("U__PLUGINS__LIMITS__A", "7")])]);
-    for layer in [start, update] {
+fn values_for_an_unknown_plugin_are_rejected_in_every_layer() {
+    let cell = cell([]);
+    assert_error(apply(&cell, variable("U__PLUGINS__LIMITS__A", "7")), "did you mean `limit`?");
+    for layer in [file, start, update] {
         let result = apply(&cell, layer("decimals = 3\nplugins.limits = {}"));
         assert_error(result, "did you mean `limit`? (plugins: `limit`)");
         assert_eq!(store(&cell).decimals, 0);

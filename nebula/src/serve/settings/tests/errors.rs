@@ -77,7 +77,7 @@ fn unknown_keys_are_rejected_with_suggestions() {
 
 #[test]
 fn errors_do_not_contain_secrets() {
-    #[derive(Clone, Default, Deserialize, Serialize)]
+    #[derive(Clone, Default, Deserialize, PartialEq, Serialize)]
     struct Secrets {
         token: Option<Strict>,
         url: Option<Strict>,
@@ -174,5 +174,4 @@ fn code_values_without_a_toml_form_are_rejected() {
     let expected = "cannot serialize the defaults of the service as TOML";
     assert_error(merged(Limit { per_second: u64::MAX }, []), expected);
     assert_error(merged(5_u8, []), expected);
-    assert!(Patch::of(&"text").is_err());
 }

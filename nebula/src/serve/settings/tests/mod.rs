@@ -37,8 +37,8 @@ struct Limit {
     per_second: u64,
 }
 
-trait Config: Clone + DeserializeOwned + Serialize + Send + Sync + 'static {}
-impl<C: Clone + DeserializeOwned + Serialize + Send + Sync + 'static> Config for C {}
+trait Config: Clone + DeserializeOwned + PartialEq + Serialize + Send + Sync + 'static {}
+impl<C: Clone + DeserializeOwned + PartialEq + Serialize + Send + Sync + 'static> Config for C {}
 
 fn plugin(name: &str) -> SectionId {
     SectionId::Plugin(name.into())
