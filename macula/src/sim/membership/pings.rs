@@ -1,4 +1,4 @@
-//! Simulates reliable pings, as in `mesh/verify.rs`. Each ping and each answer counts as one packet;
+//! Simulates reliable pings, as in `mesh/gossip/verify.rs`. Each ping and each answer counts as one packet;
 //! QUIC's retransmissions do not.
 
 use rand::Rng;

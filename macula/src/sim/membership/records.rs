@@ -1,4 +1,4 @@
-//! Simulates how a node verifies claims about other nodes, as in `mesh/verify.rs`. The directory is
+//! Simulates how a node verifies claims about other nodes, as in `mesh/gossip/verify.rs`. The directory is
 //! modelled only as the generation in each record. Records are sent on a new connection, when their
 //! owner changes its generation, and on request. Only small clusters have directory anti-entropy,
 //! and it only pulls, so simulated nodes know less than real ones.

@@ -9,7 +9,7 @@
 //! fails, stalls or is no longer needed, the sender retransmits the retained bytes over QUIC, and
 //! the receiver skips those that it has already handled. The layers above never see a migration.
 
-// Control flow: `policy.rs` decides when a connection gets a TCP or Unix link, `mesh/links.rs`
+// Control flow: `policy.rs` decides when a connection gets a TCP or Unix link, `mesh/peers/links.rs`
 // negotiates it, and `handshake.rs` authenticates it. `writer.rs` retains unacknowledged bytes for
 // QUIC. `buffers.rs` pools the read buffers. `lane/bulk.rs` cuts large messages into fragments, and
 // `link/fragments.rs` reads them directly into the body.

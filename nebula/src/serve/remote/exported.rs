@@ -2,7 +2,7 @@
 //! the encoding and the context of each remote call.
 //!
 //! The mesh admits an untyped call and passes it to `ExportedService`, which prepares it and hands
-//! it to `remote_call.rs` to be decoded and run.
+//! it to `call.rs` to be decoded and run.
 //!
 //! Each call comes with an 8-byte `key`. A *signature key* hashes the method as it is written in
 //! the trait, and a *types key* also hashes all fields of its types (see `payload/types.rs`). The
