@@ -85,7 +85,10 @@
 #![cfg_attr(not(test), warn(clippy::let_underscore_must_use, clippy::unused_result_ok))]
 #![cfg_attr(docsrs, feature(doc_cfg))]
 // Many internal items serve only some features. The full build finds those that serve none.
-#![cfg_attr(not(feature = "full"), allow(dead_code, unused_imports, unused_macros))]
+#![cfg_attr(
+    not(feature = "full"),
+    allow(dead_code, unreachable_pub, unused_imports, unused_macros)
+)]
 #![cfg_attr(not(feature = "full"), allow(rustdoc::broken_intra_doc_links))]
 
 // Lets modules that are built on the public API refer to this crate as `nebula`, as users do.
@@ -114,7 +117,6 @@ mod events;
 #[cfg(feature = "fleets")]
 mod fleets;
 #[cfg(any(feature = "bridges", feature = "fleets"))]
-#[cfg_attr(not(feature = "bridges"), allow(unreachable_pub))]
 mod forward;
 #[cfg(feature = "locks")]
 mod locks;

@@ -42,7 +42,7 @@ struct Standing {
     is_closed: bool,
 }
 
-#[derive(Deserialize, Serialize)]
+#[derive(Deserialize, PartialEq, Serialize)]
 struct Settings {
     /// How long a lot is open. Keep it below the idle timeout of 10 minutes, which stops timers.
     seconds: u32,

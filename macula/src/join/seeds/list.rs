@@ -96,11 +96,13 @@ fn read_file(path: &Path) -> Result<Vec<Seed>, SeedError> {
 
 /// Parses seeds separated by newlines or commas. A `#` starts a comment.
 fn parse_lines(text: &str, at: &str) -> Result<Vec<Seed>, SeedError> {
-    let lines = (1..).zip(text.lines()).flat_map(|(number, line): (usize, _)| {
-        let seeds = line.split('#').next().unwrap_or_default().split(',').map(str::trim);
-        let seeds = seeds.filter(|seed| !seed.is_empty());
-        seeds.map(move |seed| Seed::parse(seed, &format!("{at}:{number}")))
-    });
+    let lines = (1..).zip(text.lines().flat_map(|line| line.split('\r'))).flat_map(
+        |(number, line): (usize, _)| {
+            let seeds = line.split('#').next().unwrap_or_default().split(',').map(str::trim);
+            let seeds = seeds.filter(|seed| !seed.is_empty());
+            seeds.map(move |seed| Seed::parse(seed, &format!("{at}:{number}")))
+        },
+    );
     lines.collect()
 }
 
@@ -188,5 +190,13 @@ mod tests {
         let (lists, errors) = lists.reread();
         assert_eq!(texts(&lists), ["c:1", "d:1", "e:1"]);
         assert_matches!(errors[..], [SeedError::TooMany(1027)], "{errors:?}");
+    }
+
+    #[test]
+    fn comment_ends_at_any_line_ending() {
+        for ending in ["\n", "\r\n", "\r"] {
+            let text = ["# seeds", "10.0.0.1:7000", "10.0.0.2:7000"].join(ending);
+            assert_eq!(parse_lines(&text, "seeds").unwrap().len(), 2, "{ending:?}");
+        }
     }
 }

@@ -163,12 +163,6 @@ impl Setting {
         if let Kind::Array(items) = &self.kind { items } else { &[] }
     }
 
-    /// The nested values, each with its path if this value is at `key`.
-    pub(super) fn children(&self, key: &Key) -> impl Iterator<Item = (Key, &Self)> {
-        let items = self.items().iter().enumerate().map(|(index, item)| (key.index(index), item));
-        items.chain(self.entries().map(|(name, entry)| (key.field(name), entry)))
-    }
-
     /// Returns the entry of a table by its name, or the item of an array by its index.
     pub(super) fn get(&self, name: &str) -> Option<&Self> {
         match &self.kind {

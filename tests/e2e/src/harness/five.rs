@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use nebula::Node;
 use nebula::Topology;
 
-use crate::harness::home;
+use crate::harness::home::home;
 use crate::harness::patience::until;
 use crate::workload::store::{Mark, Store, serving};
 use crate::{Gate, Process, Relay, ReplicaClient, Site};

@@ -7,7 +7,7 @@ use nebula::trust::TrustStatus;
 use nebula::{Node, NodeBuilder};
 use test_support::{TestCa, write_private};
 
-use crate::harness::home;
+use crate::harness::home::home;
 use crate::{Five, Outcome, PATIENCE, Process, Site, Traffic, Work, until};
 
 const CLIENT: &str = "client";

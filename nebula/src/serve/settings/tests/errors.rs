@@ -85,7 +85,7 @@ fn errors_do_not_contain_secrets() {
         #[serde(flatten)]
         pool: Pool,
     }
-    #[derive(Clone, Deserialize, Serialize)]
+    #[derive(Clone, Deserialize, PartialEq, Serialize)]
     #[serde(try_from = "String")]
     struct Strict(String);
     impl TryFrom<String> for Strict {
