@@ -12,8 +12,8 @@
 // If it ran within the first call, a backlog would hand each attempt to the call with the least
 // time left, and a slow loader would never finish. Likewise, a started method outlives its caller,
 // because interrupting it costs the actor for all callers. The cost is work whose result is
-// discarded; `cancel_with_caller` avoids that. The method moves to a task only when its caller
-// leaves, so other calls need no extra task.
+// discarded. The method moves to a task only when its caller leaves, so other calls need no extra
+// task.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,13 +31,12 @@ use super::placement::claim::KeyClaim;
 use super::supervise::{Interruption, supervise};
 use super::turn::{ActiveActor, ActorKey, Turn};
 use super::waiting_cast::MIN_RETRY_DELAY;
-use crate::contract::info::limits::TIMEOUT_MAX;
 use crate::contract::wire_keys::JOB_HEADER;
 use crate::serve::plugin::Refusal;
 
-/// The default timeout of an activation, unless a waiting call has more time left.
-const MIN_DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
-/// The longest default timeout of an activation for which only background jobs wait.
+/// The timeout of an activation, unless a waiting call has more time left.
+const MIN_TIMEOUT: Duration = Duration::from_secs(10);
+/// The longest timeout of an activation for which only background jobs wait.
 const MAX_JOB_TIMEOUT: Duration = Duration::from_secs(60);
 /// The minimum interval between two log lines about failed activations of one service.
 pub(super) const FAILURE_LOG_INTERVAL: Duration = Duration::from_secs(5);
@@ -111,11 +110,7 @@ impl<T: Send + 'static> Activation<T> {
         let Some(key) = actors.with_table(|table| table.begin_claim(id)) else { return false };
 
         let now = Instant::now();
-        let timeout = actors.table.lock().settings().activation_timeout;
-        let deadline = match timeout {
-            Some(timeout) => now + timeout.min(TIMEOUT_MAX),
-            None => request.latest_deadline.unwrap_or(now).max(now + MIN_DEFAULT_TIMEOUT),
-        };
+        let deadline = request.latest_deadline.unwrap_or(now).max(now + MIN_TIMEOUT);
 
         let load = load(&actors, id, &key, deadline, request).boxed();
         self.rejection = match timeout_at(deadline, load).await {

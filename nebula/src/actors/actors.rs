@@ -9,8 +9,6 @@
 //! 2. A *slot*, a permit of the gate that limits the service's concurrent methods.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
@@ -166,8 +164,6 @@ pub(crate) struct Actors<T: Send + 'static> {
     pub(super) has_deactivations: Notify,
     /// Notified on the changes that [`Table::take_wakeup`] reports.
     pub(super) table_changed: Notify,
-    /// A copy of `Settings::cancels_with_caller`, which calls read without locking the table.
-    pub(super) cancels_with_caller: AtomicBool,
     /// Whether all keys map to one actor.
     pub(super) is_single_actor: bool,
 }
@@ -195,7 +191,6 @@ impl<T: Send + 'static> Actors<T> {
             host_context: Mutex::new(None),
             has_deactivations: Notify::new(),
             table_changed: Notify::new(),
-            cancels_with_caller: AtomicBool::new(false),
             is_single_actor: false,
         }
     }
@@ -244,10 +239,6 @@ impl<T: Send + 'static> Actors<T> {
 
     pub(super) fn host_context(&self) -> Option<Arc<HostContext>> {
         self.host_context.lock().clone()
-    }
-
-    pub(super) fn cancels_with_caller(&self) -> bool {
-        self.cancels_with_caller.load(Relaxed)
     }
 
     /// Enqueues a call for its actor, in arrival order. A call to an idle actor costs one lock and

@@ -166,25 +166,13 @@ async fn reopen_for_admitted_work(node: &Node) -> Infallible {
     }
 }
 
-/// Returns an error if actors are left. Those of a best-effort service only cause a warning.
+/// Returns an error if actors are left.
 fn check_deactivated(
     services: &[Arc<dyn ErasedActors>],
     node: &str,
     grace: Duration,
 ) -> Option<Error> {
-    let mut actors_left = 0;
-    for actors in services {
-        match actors.count() {
-            count @ 1.. if actors.is_best_effort_at_shutdown() => tracing::warn!(
-                target: "nebula::node::shutdown",
-                node,
-                count,
-                "actors were not deactivated within the grace period"
-            ),
-            count => actors_left += count,
-        }
-    }
-
+    let actors_left: usize = services.iter().map(|actors| actors.count()).sum();
     (actors_left > 0).then(|| {
         Error::msg(format!(
             "{actors_left} actors on `{node}` were not deactivated within the grace period of \

@@ -175,8 +175,7 @@ impl<T: Send + 'static> KeyedHandler<T> {
     /// Whether the method continues if its caller leaves. A method with streams does not, because a
     /// stream cannot continue without its other end.
     fn outlives_caller(&self) -> bool {
-        !self.actors.cancels_with_caller()
-            && self.actors.info.at(self.method).is_some_and(|method| !method.has_streams())
+        self.actors.info.at(self.method).is_some_and(|method| !method.has_streams())
     }
 
     /// Moves the method to a task, which runs it until the call's deadline.

@@ -69,8 +69,11 @@ impl Service {
     /// `make` is called when a key has no actor: on its first call, and after the actor was
     /// deactivated or its node was lost. It takes the key as a `String` or as a [`Key`].
     ///
-    /// `make` runs in a task of its own, under the [activation timeout](Self::activation_timeout).
-    /// If it fails, nothing is cached, and all waiting calls fail without having run: with
+    /// `make` runs in a task of its own, for 10 s or the time that the waiting calls have left if
+    /// that is longer. A background job allows 10 s at first, then 20 s, and then 60 s. A loader
+    /// that times out is dropped, and starts again if calls are still waiting.
+    ///
+    /// If `make` fails, nothing is cached, and all waiting calls fail without having run: with
     /// [`CallError::Denied`](crate::CallError::Denied) if the error is a [`Status`], also inside
     /// a [`nebula::Error`](crate::Error), and otherwise with the retryable
     /// [`CallError::NoProvider`](crate::CallError::NoProvider), whose
@@ -163,41 +166,6 @@ impl Service {
     #[inline]
     pub fn mailbox(self, calls: usize) -> Self {
         self.set_keyed("mailbox", |settings| settings.mailbox = calls)
-    }
-
-    /// Sets the timeout for activating an actor of a [keyed](Self::keyed) service, from 1 ms to 24
-    /// hours. The default is 10 s, or the time that the waiting calls have left if that is longer.
-    /// A background job allows 10 s at first, then 20 s, and then 60 s.
-    ///
-    /// A loader that times out is dropped, and starts again if calls are still waiting.
-    ///
-    /// Any other service fails to start with this setting.
-    #[inline]
-    pub fn activation_timeout(self, timeout: Duration) -> Self {
-        let timeout = Some(timeout.max(Duration::from_millis(1)));
-        self.set_keyed("activation_timeout", |settings| settings.activation_timeout = timeout)
-    }
-
-    /// Cancels a running method of a [keyed](Self::keyed) service when its caller leaves. That
-    /// drops the actor if the method takes `&mut self`. By default the method runs on, up to its
-    /// deadline.
-    ///
-    /// Any other service fails to start with this setting.
-    #[inline]
-    pub fn cancel_with_caller(self) -> Self {
-        self.set_keyed("cancel_with_caller", |settings| settings.cancels_with_caller = true)
-    }
-
-    /// Lets [`Node::shutdown`](crate::Node::shutdown) succeed even if actors of this
-    /// [keyed](Self::keyed) service remain after the grace period. Their `on_leave` has not
-    /// finished, so the node logs a warning. Use it if `on_leave` saves nothing essential.
-    ///
-    /// Any other service fails to start with this setting.
-    #[inline]
-    pub fn best_effort_shutdown(self) -> Self {
-        self.set_keyed("best_effort_shutdown", |settings| {
-            settings.is_best_effort_at_shutdown = true
-        })
     }
 
     /// Activates an actor of a [keyed](Self::keyed) service on its new node after a planned move,

@@ -2,7 +2,6 @@
 
 use std::borrow::Cow;
 use std::sync::atomic::AtomicBool;
-use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -95,7 +94,6 @@ impl<T: Send + 'static> Plugin for KeyedPlugin<T> {
             table.start((host_context.mesh.id(), incarnation), host_context.settings);
             table.tick(self.started_at.elapsed());
         });
-        self.actors.cancels_with_caller.store(host_context.settings.cancels_with_caller, Relaxed);
 
         if host_context.is_global {
             let claim_service = exchange::service(&self.actors, &host_context.claim_service_name);

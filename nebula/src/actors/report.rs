@@ -28,9 +28,6 @@ pub(crate) trait ErasedActors: Send + Sync {
     /// The number of actors, including those that are activating or deactivating.
     fn count(&self) -> usize;
 
-    /// Whether a shutdown succeeds although some of these actors remain.
-    fn is_best_effort_at_shutdown(&self) -> bool;
-
     /// Deactivates the present actors, and then serves only this node's own calls. An actor that
     /// those calls activate is released to any node that claims its key, because other nodes cannot
     /// call this one.
@@ -79,10 +76,6 @@ impl<T: Send + 'static> ErasedActors for Actors<T> {
 
     fn count(&self) -> usize {
         self.table.lock().len()
-    }
-
-    fn is_best_effort_at_shutdown(&self) -> bool {
-        self.table.lock().settings().is_best_effort_at_shutdown
     }
 
     fn serve_only_local_calls(&self) {

@@ -57,15 +57,18 @@ fn key_answers_within_two_load_times_after_a_stall() {
 #[test]
 fn hung_loader_is_restarted_after_the_activation_timeout() {
     run(2, async |mut cluster, database| {
-        let node = database.start_with(&mut cluster, "a", |it| it.activation_timeout(SECOND)).await;
+        let node = database.start(&mut cluster, "a").await;
         database.books().load_time = 1000 * SECOND;
         let recover = async {
             sleep(ms(1500)).await;
             database.books().load_time = ms(0);
         };
         let ada = CounterClient::new(&node).key("ada");
-        assert_eq!(tokio::join!(ada.note().into_future(), recover).0, Ok(1));
-        assert_eq!(database.books().loads, 3);
+        tokio::join!(ada.note().timeout(SECOND).into_future(), recover).0.unwrap_err();
+
+        // This call outlasts the hung activation, and so gets another one.
+        assert_eq!(ada.note().timeout(30 * SECOND).await, Ok(1));
+        assert_eq!(database.books().loads, 2);
     });
 }
 
@@ -153,21 +156,9 @@ fn method_without_a_caller_stops_at_its_deadline() {
 }
 
 #[test]
-fn cancel_with_caller_stops_the_method_and_drops_the_actor() {
-    run(6, async |mut cluster, database| {
-        let node = database.start_with(&mut cluster, "a", Service::cancel_with_caller).await;
-        let ada = CounterClient::new(&node).key("ada");
-        timeout(ms(300), ada.add(1000).into_future()).await.unwrap_err();
-        assert_eq!(ada.get().await, Ok(0));
-        assert_eq!(database.books().loads, 2);
-    });
-}
-
-#[test]
 fn interrupted_shared_method_keeps_its_actor() {
-    for set in [|service| service, Service::cancel_with_caller] {
         run(7, async |mut cluster, database| {
-            let node = database.start_with(&mut cluster, "a", set).await;
+            let node = database.start(&mut cluster, "a").await;
             let shop = cluster.node("shop").start().await;
             cluster.settle().await;
             for (count, caller) in [(1, &shop), (2, &node)] {
@@ -178,7 +169,6 @@ fn interrupted_shared_method_keeps_its_actor() {
                 assert_eq!(ada.get().await, Ok(count));
             }
         });
-    }
 }
 
 #[test]

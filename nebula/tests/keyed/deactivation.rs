@@ -138,19 +138,15 @@ fn actors_are_dropped_without_on_leave_when_their_node_is_killed() {
 }
 
 #[test]
-fn remaining_actor_fails_the_shutdown_unless_its_service_is_best_effort() {
-    for is_best_effort in [false, true] {
+fn remaining_actor_fails_the_shutdown() {
         run(9, async |mut cluster, database| {
             let node = cluster.node("a").with(|node| node.grace(ms(100))).start().await;
-            let service = database.service();
-            let service = if is_best_effort { service.best_effort_shutdown() } else { service };
-            node.serve(service).await.unwrap();
+            node.serve(database.service()).await.unwrap();
             // More actors than can deactivate concurrently.
             for key in 0..1000 {
                 CounterClient::new(&node).key(key.to_string()).note().await.unwrap();
             }
             database.books().leave_time = 100 * SECOND;
-            assert_eq!(node.shutdown().await.is_ok(), is_best_effort);
+            node.shutdown().await.unwrap_err();
         });
-    }
 }

@@ -47,10 +47,7 @@ pub(crate) struct Settings {
     pub(crate) is_exclusive: bool,
     /// Maximum number of calls that wait for one actor.
     pub(crate) mailbox: usize,
-    pub(crate) activation_timeout: Option<Duration>,
-    pub(crate) cancels_with_caller: bool,
     pub(crate) reactivates: bool,
-    pub(crate) is_best_effort_at_shutdown: bool,
 }
 
 impl Settings {
@@ -59,10 +56,7 @@ impl Settings {
         idle_timeout: Duration::from_secs(600),
         is_exclusive: false,
         mailbox: 1024,
-        activation_timeout: None,
-        cancels_with_caller: false,
         reactivates: false,
-        is_best_effort_at_shutdown: false,
     };
 }
 

@@ -43,7 +43,7 @@ async fn start(cluster: &mut Cluster, name: &str, ticks: &Ticks) -> TestNode {
         std::future::ready(Ok::<_, String>(Board(key, Arc::clone(&ticks))))
     };
     let node = cluster.node(name).start().await;
-    let service = Service::keyed(load).activation_timeout(60 * SECOND);
+    let service = Service::keyed(load);
     node.serve(service.reactivate_after_move().exclusive()).await.unwrap();
     node
 }

@@ -77,7 +77,6 @@ pub(super) const NOT_DRAWN: &[(&str, &str)] = &[
          ServiceHandle::reset_config",
         "no condition performs these steps of a service's life cycle yet",
     ),
-    ("Service::best_effort_shutdown", "the suite's actors leave within the grace period"),
     (
         "Publish::acknowledged_by Acquire::timeout",
         "no operation varies the wait for a worker or a lock yet",

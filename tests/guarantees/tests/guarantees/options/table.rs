@@ -334,8 +334,8 @@ const ACTORS: &[DrawnOption] = &[
     actors("brief_actors", "Service::idle_after", &[Service(|it, _| it.idle_after(ms(200)))]),
     actors(
         "strict_actors",
-        "Service::mailbox Service::activation_timeout Service::cancel_with_caller",
-        &[Service(|it, _| it.mailbox(16).activation_timeout(ms(1000)).cancel_with_caller())],
+        "Service::mailbox",
+        &[Service(|it, _| it.mailbox(16))],
     ),
     actors(
         "reactivated_actors",

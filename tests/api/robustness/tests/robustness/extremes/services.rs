@@ -132,9 +132,6 @@ pub(super) fn rows() -> Vec<Case> {
         row("Service::mailbox", ["overloaded", WORKS], async |w, x| {
             run_actors(w, pages().mailbox(x.size())).await
         }),
-        row("Service::activation_timeout", [WORKS; 2], async |w, x| {
-            run_actors(w, pages().activation_timeout(x.time())).await
-        }),
         row("Key::after Key::every", [WORKS; 2], async |w, x| {
             let load = move |key: Key| async move {
                 key.after(x.time(), Page::tick);
