@@ -368,7 +368,8 @@ impl<'a, M: Method, Targets> Call<'a, M, Targets> {
     ///
     /// Like every multicast call, it first waits up to two seconds, and half of its timeout, if
     /// this node is still joining. Each node gets the request once, and has its own budget of
-    /// deadline extensions. In a handler, the call [ends early](crate::Options::deadline_margin).
+    /// deadline extensions. In a handler, the call ends before the handler's deadline, by a tenth
+    /// of the remaining time and at most 500 ms, so that the handler can reply with partial results.
     pub fn all(self) -> All<'a, M>
     where
         Targets: ChoosesNodes,

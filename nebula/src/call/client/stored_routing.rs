@@ -63,7 +63,6 @@ impl StoredRouting {
                 hedge_delay: _,
                 stragglers: _,
                 straggler_budget: _,
-                deadline_margin: _,
                 idle_timeout: _,
             } = options;
             if failover_if.is_some() {

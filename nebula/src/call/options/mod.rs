@@ -56,7 +56,6 @@ pub(crate) struct RareOptions {
     pub(crate) share_key: Option<StickyKey>,
     pub(crate) stragglers: Option<Stragglers>,
     pub(crate) straggler_budget: Option<usize>,
-    pub(crate) deadline_margin: Option<Duration>,
     pub(crate) hedge_delay: Option<Duration>,
     pub(crate) failover_if: Option<Arc<FailoverPredicate>>,
     pub(crate) provider_wait: Option<ProviderWaitLimit>,
@@ -120,20 +119,6 @@ impl Options {
     /// ```
     pub fn straggler_budget(mut self, bytes: usize) -> Self {
         self.extra().straggler_budget = Some(bytes);
-        self
-    }
-
-    /// Makes a multicast call or a scatter in a handler end this long before the handler's
-    /// deadline, so that the handler can still reply with partial results.
-    ///
-    /// The default is a tenth of the handler's remaining time, and at most 500 ms. If less than the
-    /// margin remains, nothing is sent.
-    ///
-    /// ```
-    /// let options = nebula::Options::default().deadline_margin(std::time::Duration::from_secs(1));
-    /// ```
-    pub fn deadline_margin(mut self, margin: Duration) -> Self {
-        self.extra().deadline_margin = Some(margin);
         self
     }
 

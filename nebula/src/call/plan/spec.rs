@@ -200,10 +200,9 @@ impl<'a> MergedOptions<'a> {
             headers: _,
             rejection: _,
             continues_trace: _,
-            // Only a call has the first, and only a client has the others.
+            // Only a call has the first, and only a client has the second.
             metadata: _,
             straggler_budget: _,
-            deadline_margin: _,
         } = fallback;
         Self {
             version: self.version.or(version.as_ref()),

@@ -159,9 +159,8 @@ impl DeadlineMargin {
         let remaining =
             handler_deadline(handler_context.as_ref())?.saturating_duration_since(Instant::now());
 
-        let default = MAX_MARGIN.min(remaining / MARGIN_DIVISOR);
-        let margin = spec.rare_options().find_map(|rare| rare.deadline_margin).unwrap_or(default);
-        Some(Box::new(Self { handler_context, margin: margin.min(remaining) }))
+        let margin = MAX_MARGIN.min(remaining / MARGIN_DIVISOR);
+        Some(Box::new(Self { handler_context, margin }))
     }
 
     /// Resolves when the handler has only the margin left, and never if there is no handler.

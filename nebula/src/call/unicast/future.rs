@@ -456,7 +456,6 @@ fn allows_local(options: &RareOptions, served: &ServedService) -> bool {
         idle_timeout: _,
         stragglers: _,
         straggler_budget: _,
-        deadline_margin: _,
     } = options;
     failover_if.is_none() && version.as_ref().is_none_or(|version| version.takes(served.version()))
 }

@@ -175,13 +175,6 @@ const TIMING: &[DrawnOption] = &[
     .via(DIRECT)
     .under("!*slow"),
     option("idle", "Call::idle", &[Client(|it, _, _| it.idle(ms(3000)))]).on("stream,upload"),
-    option(
-        "deadline_margin",
-        "Call::deadline_margin",
-        &[Client(|it, _, _| it.deadline_margin(ms(1000)))],
-    )
-    .on("all,first,quorum")
-    .via("nested"),
 ];
 
 const QUEUEING: &[DrawnOption] = &[

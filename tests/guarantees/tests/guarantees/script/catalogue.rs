@@ -107,7 +107,7 @@ pub(crate) const TWINS: &[&str] = &[
     "unary+cast/remote/zone_crash/node_routing+priority",
     "unary+stream/remote/drain_one/on+service_grace+wait_for_provider",
     "cast/remote/provider_hangs/to+max_in_flight",
-    "first+quorum/nested/provider_stall_2s/deadline_margin+cancel_stragglers",
+    "first+quorum/nested/provider_stall_2s/cancel_stragglers",
     "unary+cast/remote/provider_crash/near_only+version",
     "quorum/undeclared/zone_crash/straggler_budget+service_replicas",
     "unary+all/undeclared/stop_far/replica_groups",

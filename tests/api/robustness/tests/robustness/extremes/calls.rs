@@ -130,10 +130,6 @@ pub(super) fn rows() -> Vec<Case> {
             let shop = w.shop.with(|options| options.straggler_budget(x.size()));
             Ok(shop.work(1).quorum(at_least(1)).await.map(drop)?)
         }),
-        row("Options::deadline_margin", [WORKS, "timed out"], async |w, x| {
-            let shop = w.shop.with(|options| options.deadline_margin(x.time()));
-            Ok(shop.within(&Context::detached(ms(1000))).work(1).first().await.map(drop)?)
-        }),
         row("at_least", ["use `at_least(1)`", "quorum"], async |w, x| {
             let _ = w.shop.work(1).agreed(at_least(x.size())).await;
             Ok(w.shop.work(1).quorum(at_least(x.size())).await.map(drop)?)
