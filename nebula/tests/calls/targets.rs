@@ -221,7 +221,7 @@ impl Outlive for Outliving {
         tokio::spawn(async move {
             let long = Duration::from_secs(100);
             let made = if hedge {
-                work.never().hedge().timeout(long).await
+                work.never().timeout(long).hedge().await
             } else {
                 work.never().timeout(long).await
             };

@@ -71,7 +71,7 @@ use crate::contract::payload::streams::SentToMany;
 ///
 /// | to | endings |
 /// |---|---|
-/// | call many nodes | [`all`](Self::all), [`first`](Self::first), [`quorum`](Self::quorum), [`agreed`](Self::agreed), [`agreed_by`](Self::agreed_by) |
+/// | call many nodes | [`all`](Self::all), [`first`](Self::first), [`quorum`](Self::quorum), [`agreed`](Self::agreed) |
 /// | race a second node against a slow one | [`hedge`](Self::hedge), [`hedge_after`](Self::hedge_after) |
 /// | get the node and the headers of the reply | [`reply`](Self::reply) |
 /// | not wait for the reply | [`cast`](Self::cast) |
@@ -321,7 +321,7 @@ impl<'a, M: Method, Targets> Call<'a, M, Targets> {
     /// keeps working while up to half of them are slow. [`hedge_after`](Self::hedge_after) sets the
     /// delay instead.
     ///
-    /// Call this method last: a hedged call can only be awaited, given a timeout, or converted with
+    /// Call this method last: a hedged call can only be awaited, or converted with
     /// [`reply`](Hedged::reply).
     pub fn hedge(mut self) -> Hedged<'a, M>
     where

@@ -102,16 +102,6 @@ where
     where
         Value<M>: PartialEq,
     {
-        Agreed::new(self.into_unsent().multicast(), equal, PartialEq::eq)
-    }
-
-    /// Like [`agreed`](Self::agreed), but compares a key of each value, such as its version. If
-    /// `key` panics on a value, that value compares unequal to all others.
-    pub fn agreed_by<K: PartialEq>(
-        self,
-        equal: impl Threshold<Targets>,
-        key: impl Fn(&Value<M>) -> K + Send + 'a,
-    ) -> Agreed<'a, Value<M>, Error<M>> {
-        Agreed::new(self.into_unsent().multicast(), equal, move |a, b| key(a) == key(b))
+        Agreed::new(self.into_unsent().multicast(), equal)
     }
 }

@@ -69,12 +69,6 @@ impl<'a, M: Method, Targets> Call<'a, M, Targets> {
 pub struct Hedged<'a, M: Method>(pub(super) UnsentCall<'a, M>);
 
 impl<'a, M: Method> Hedged<'a, M> {
-    /// See [`Call::timeout`](crate::Call::timeout).
-    pub fn timeout(mut self, timeout: Duration) -> Self {
-        self.0.spec.options = self.0.spec.options.timeout(timeout);
-        self
-    }
-
     /// See [`Call::reply`](crate::Call::reply). Returns whichever of the two nodes replied, and its
     /// reply headers.
     pub fn reply(self) -> CallWithMetadata<'a, M> {

@@ -27,18 +27,14 @@ const PANIC_WARNING: &str = "comparison of replies panicked; they count as diffe
 pub struct Agreed<'a, T, E> {
     call: Multicast<'a, T, E>,
     threshold: QuorumRule,
-    is_equal: Equality<'a, T>,
 }
-
-type Equality<'a, T> = Box<dyn Fn(&T, &T) -> bool + Send + 'a>;
 
 impl<'a, T: Send + 'a, E: Send + 'a> Agreed<'a, T, E> {
     pub(crate) fn new(
         call: Multicast<'a, T, E>,
         threshold: impl Required,
-        is_equal: impl Fn(&T, &T) -> bool + Send + 'a,
     ) -> Self {
-        Self { call, threshold: threshold.rule(), is_equal: Box::new(is_equal) }
+        Self { call, threshold: threshold.rule() }
     }
 
     /// Counts only values for which `success` returns true, for example only `Some`.
@@ -49,12 +45,12 @@ impl<'a, T: Send + 'a, E: Send + 'a> Agreed<'a, T, E> {
 
 not_a_future!([T, E] Agreed<'a, T, E>);
 
-impl<'a, T: Send + 'a, E: Send + 'a> IntoFuture for Agreed<'a, T, E> {
+impl<'a, T: PartialEq + Send + 'a, E: Send + 'a> IntoFuture for Agreed<'a, T, E> {
     type Output = Result<Agreement<T, E>, AgreementError<T, E>>;
     type IntoFuture = BoxFuture<'a, Self::Output>;
 
     fn into_future(self) -> Self::IntoFuture {
-        let Self { call, threshold, is_equal } = self;
+        let Self { call, threshold } = self;
         call.run(FanoutKind::Quorum(threshold), move |mut call, classifier| async move {
             let required = call.required(threshold).map_err(AgreementError::NotSent)?;
             let mut machine = AgreementMachine::new(call.targets.nodes.to_vec(), required)
@@ -66,7 +62,7 @@ impl<'a, T: Send + 'a, E: Send + 'a> IntoFuture for Agreed<'a, T, E> {
                     call.take_results(&classifier)
                 {
                     machine.add(index, (result, is_success), elapsed, |a, b| {
-                        holds(|| is_equal(a, b), PANIC_WARNING)
+                        holds(|| a == b, PANIC_WARNING)
                     });
                 }
             }

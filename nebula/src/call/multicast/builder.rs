@@ -159,7 +159,7 @@ impl<'a, T: Send + 'a, E: Send + 'a> Multicast<'a, T, E> {
     where
         T: PartialEq,
     {
-        Agreed::new(self, equal, T::eq)
+        Agreed::new(self, equal)
     }
 
     /// Calls at most `batch` nodes at a time: see [`All::rolling`](crate::call::All::rolling).

@@ -22,7 +22,7 @@ use crate::contract::info::is_internal_service;
 use crate::contract::info::limits::TIMEOUT_MAX;
 use crate::contract::wire_keys::INHERITED_DEADLINE_HEADER;
 
-/// The default margin is this fraction of the handler's remaining time, up to the maximum.
+/// The margin is this fraction of the handler's remaining time, up to the maximum.
 const MARGIN_DIVISOR: u32 = 10;
 const MAX_MARGIN: Duration = Duration::from_millis(500);
 

@@ -49,11 +49,6 @@ impl<T, E> Answers<T, E> {
     pub fn total(&self) -> usize {
         self.coverage.total
     }
-
-    /// The number of equal values that was needed.
-    pub fn required(&self) -> usize {
-        self.required
-    }
 }
 
 /// A value on which a quorum of nodes agrees: see [`Call::agreed`](crate::Call::agreed).
@@ -65,11 +60,6 @@ impl<T, E> Agreement<T, E> {
     /// The agreed value, as the first of the agreeing nodes returned it.
     pub fn value(&self) -> &T {
         &self.agreeing()[0].value
-    }
-
-    /// Like [`value`](Self::value), but consumes `self`.
-    pub fn into_value(mut self) -> T {
-        self.0.groups.swap_remove(0).swap_remove(0).value
     }
 
     /// The replies with the agreed value, in arrival order.
@@ -304,7 +294,7 @@ mod tests {
             panic!("a rejected value was counted");
         };
         assert_eq!(Vec::from_iter(answers.groups().iter().map(Vec::len)), [2, 1]);
-        assert_eq!((answers.failures().len(), answers.required(), answers.total()), (1, 3, 5));
+        assert_eq!((answers.failures().len(), answers.total()), (1, 5));
         assert_eq!(answers.missing(), ["lost"]);
     }
 }

@@ -106,12 +106,6 @@ pub struct FullReply<T> {
     pub headers: Headers,
 }
 
-impl<T> From<FullReply<T>> for Reply<T> {
-    fn from(FullReply { node, value, elapsed, .. }: FullReply<T>) -> Self {
-        Self { node, value, elapsed }
-    }
-}
-
 /// Reply headers by node. Nodes that sent none are omitted.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ReplyHeadersByNode(Vec<(NodeId, Headers)>);
@@ -408,12 +402,9 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn full_reply_converts_into_an_entry() {
-        let mut headers = Headers::new();
-        headers.insert("rows", "7").unwrap();
+    fn reply_converts_into_an_entry() {
         let elapsed = Duration::from_millis(3);
-        let full = FullReply { node: node(1), value: 7, elapsed, headers };
-        let reply = Reply::from(full);
+        let reply = Reply { node: node(1), value: 7, elapsed };
         assert_eq!(reply.node.to_string(), "n1@h");
         let entry: Entry<i32> = reply.into();
         assert_eq!((entry.node, entry.result), (node(1), Ok(7)));

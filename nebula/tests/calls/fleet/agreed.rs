@@ -1,6 +1,5 @@
 //! Agreement: a quorum of nodes must return the same value.
 
-use std::assert_matches;
 use std::sync::atomic::Ordering::SeqCst;
 
 use nebula::call::AgreementError;
@@ -22,7 +21,7 @@ fn agreement_lists_who_answered_what_and_does_not_wait_for_the_rest() {
         assert_eq!(numbers(agreement.agreeing().iter().map(|it| &it.node)), [2, 3, 4, 5]);
         assert_eq!(Vec::from_iter(agreement.dissenting().map(|it| it.value)), [6]);
         assert_eq!(numbers(agreement.unconfirmed()), [0, 1, 6]);
-        assert_eq!(agreement.into_value(), 7);
+        assert_eq!(*agreement.value(), 7);
     });
 }
 
@@ -40,11 +39,8 @@ fn disagreement_fails_as_soon_as_it_is_certain() {
         assert_eq!(answers.groups().len(), 4);
         assert_eq!(numbers(answers.failures().iter().map(|it| &it.node)), [4]);
 
-        let even = fleet.admin.value().agreed_by(at_least(2), |value| value % 2);
-        assert_eq!(even.success(|value| *value > 1).await.unwrap().value() % 2, 0);
-        let panics =
-            fleet.admin.value().timeout(ms(100)).agreed_by(at_least(2), |_| -> u8 { panic!() });
-        assert_matches!(panics.await, Err(AgreementError::NotReached(_)));
+        let four = fleet.admin.value().agreed(at_least(1)).success(|value| *value == 4);
+        assert_eq!(*four.await.unwrap().value(), 4);
     });
 }
 

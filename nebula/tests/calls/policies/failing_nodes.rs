@@ -121,7 +121,7 @@ async fn fan_outs_and_hedged_calls_also_detect_an_outlier() {
     site.b.hang(true);
     site.a.hang(true);
     for _ in 0..2 {
-        site.who.read().hedge().timeout(SECOND).await.unwrap_err();
+        site.who.read().timeout(SECOND).hedge().await.unwrap_err();
     }
     for node in &site.nodes {
         let view = site.web.cluster().route_view(site.web.id(), "Who", "read", None).await.unwrap();
@@ -198,7 +198,7 @@ async fn hedged_call_with_one_target_is_retried_like_other_calls() {
     // The partition is brief, so the node stays a member.
     site.network.partition(site.web.local_addr(), b.local_addr());
     let (who, id, began) = (site.who.clone(), b.id(), Instant::now());
-    let call = tokio::spawn(async move { who.read().to(id).hedge().timeout(5 * SECOND).await });
+    let call = tokio::spawn(async move { who.read().to(id).timeout(5 * SECOND).hedge().await });
     sleep(2 * SECOND).await;
     site.network.heal();
     assert_eq!(call.await.unwrap().unwrap(), "b");

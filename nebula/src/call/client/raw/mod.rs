@@ -17,7 +17,6 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use macula::identity::NodeId;
-use macula::rpc::admission::Priority;
 use nebula_codec::wire::{Malformed, Unencodable, Wire, decode, encode_json};
 use nebula_codec::{Format, drop_deep};
 use serde::Deserialize as _;
@@ -143,12 +142,6 @@ impl<'a, V: Wire> RawCall<'a, V> {
     /// headers is used to mark the call as JSON.
     pub fn header(mut self, key: impl AsRef<str>, value: impl AsRef<str>) -> Self {
         self.options = self.options.header(key, value);
-        self
-    }
-
-    /// Sets the priority of the call, like [`Call::priority`](crate::Call::priority).
-    pub fn priority(mut self, priority: Priority) -> Self {
-        self.options = self.options.priority(priority);
         self
     }
 

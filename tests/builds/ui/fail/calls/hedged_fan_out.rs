@@ -7,7 +7,7 @@ pub trait Users {
 }
 
 async fn calls(users: UsersClient) {
-    let _ = users.find(1).hedge().timeout(std::time::Duration::from_secs(1)).await;
+    let _ = users.find(1).timeout(std::time::Duration::from_secs(1)).hedge().await;
     let _ = users.find(1).hedge().all().await;
 }
 

@@ -58,7 +58,7 @@ pub(super) const NOT_DRAWN: &[(&str, &str)] = &[
     ),
     ("Call::pick Call::pick_many", "the closure runs once, so no rule for failover applies"),
     (
-        "Call::agreed Call::agreed_by Agreed::success First::success Multicast::success \
+        "Call::agreed Agreed::success First::success Multicast::success \
          Quorum::success Quorum::and_among Rolling::pause Rolling::stop_on",
         "they need their own rules for results, which the tests of each strategy check",
     ),

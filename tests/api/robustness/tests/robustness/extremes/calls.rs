@@ -41,7 +41,7 @@ pub(super) fn rows() -> Vec<Case> {
         row("Call::timeout Hedged::timeout Options::timeout", TIMES_OUT, async |w, x| {
             on_both(w, async |shop| {
                 let results = [
-                    shop.work(1).hedge().timeout(x.time()).await,
+                    shop.work(1).timeout(x.time()).hedge().await,
                     shop.with(|options| options.timeout(x.time())).work(1).await,
                     shop.sum(stream::iter([1])).timeout(x.time()).await,
                 ];
