@@ -131,17 +131,6 @@ struct HumanReadableStatus<'a> {
     internal: bool,
 }
 
-/// The format for binary encodings, which always contains all fields.
-#[derive(serde::Serialize)]
-struct BinaryStatus<'a> {
-    code: &'a str,
-    http: u16,
-    message: &'a str,
-    data: &'a BTreeMap<String, String>,
-    reference: Option<Reference>,
-    internal: bool,
-}
-
 /// Deserializes both formats.
 #[derive(serde::Deserialize)]
 #[serde(rename = "Status", expecting = "struct Status")]
@@ -165,17 +154,12 @@ impl Serialize for Status {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let public = is_public_reply().then(|| self.public());
         let status = public.as_ref().unwrap_or(self);
-        let StatusFields { code, http, message, data, reference, internal } = &*status.0;
-        let code = &**code;
-        let message = &**message;
-        let http = *http;
-        let reference = *reference;
-        let internal = *internal;
+        let StatusFields { ref code, http, ref message, ref data, reference, internal } = *status.0;
         if serializer.is_human_readable() {
             HumanReadableStatus { code, http, message, data, reference, internal }
                 .serialize(serializer)
         } else {
-            BinaryStatus { code, http, message, data, reference, internal }.serialize(serializer)
+            status.0.serialize(serializer)
         }
     }
 }

@@ -53,7 +53,8 @@ pub(super) const INTERNAL_ERROR_CODE: &str = "internal_error";
 pub struct Status(pub(super) Box<StatusFields>);
 
 /// The fields of a status. The code and the HTTP status code are always valid.
-#[derive(Clone, Eq, PartialEq)]
+// The order of the fields is that of the binary encoding.
+#[derive(Clone, Eq, PartialEq, serde::Serialize)]
 pub(super) struct StatusFields {
     pub(super) code: Cow<'static, str>,
     pub(super) http: u16,
