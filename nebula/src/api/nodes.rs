@@ -32,7 +32,7 @@ pub use crate::cluster::{
 pub use crate::contract::info::description::{
     ArgumentDescription, MethodDescription, ServiceDescription,
 };
-pub use crate::contract::info::policy::{Policy, UnknownPolicy};
+pub use crate::contract::info::policy::Policy;
 #[cfg(feature = "json")]
 pub use crate::contract::info::schemas::MethodSchemas;
 pub use crate::contract::info::sticky_key::StickyKey;

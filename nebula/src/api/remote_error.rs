@@ -23,7 +23,6 @@
 //! | the variant wraps | write |
 //! |---|---|
 //! | `io::Error`, `anyhow::Error`, `eyre::Report`, `Box<dyn Error + Send + Sync>`, `nebula::Error` | `#[serde(with = "nebula::remote_error")]` |
-//! | a type with `From<io::Error>`, such as `sqlx::Error` | `#[serde(with = "nebula::remote_error::via_io")]` |
 //! | any other error | [`RemoteError`](crate::RemoteError) as the type of the field |
 
-pub use crate::contract::remote_error::{AsError, deserialize, serialize, via_io};
+pub use crate::contract::remote_error::{AsError, deserialize, serialize};

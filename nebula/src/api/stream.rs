@@ -80,10 +80,7 @@ mod adapters;
 
 use std::io::{self, SeekFrom};
 use std::path::Path;
-use std::pin::Pin;
-use std::task::{Context, Poll};
 
-use bytes::Bytes;
 pub use futures_util::stream::{
     Stream, StreamExt, TryStreamExt, empty, iter, once, pending, unfold,
 };
@@ -91,7 +88,7 @@ use tokio::fs::File;
 use tokio::io::AsyncSeekExt as _;
 use tokio_util::io::ReaderStream;
 
-pub use self::adapters::{ByteReader, ByteWriter, from_reader, pipe};
+pub use self::adapters::{ByteWriter, from_reader, pipe};
 pub use crate::call::streams::streaming::Streaming;
 pub use crate::contract::payload::streams::incoming::{Incoming, InputItem, InputStream};
 
@@ -122,8 +119,8 @@ const MAX_FILE_OFFSET: u64 = 1 << 62;
 ///
 /// # Cancel safety
 ///
-/// This method is cancel safe.
-pub async fn file(path: impl AsRef<Path>) -> io::Result<FileStream> {
+/// This method is cancel safe, and so is reading the stream.
+pub async fn file(path: impl AsRef<Path>) -> io::Result<ReaderStream<File>> {
     file_from(path, 0).await
 }
 
@@ -135,7 +132,7 @@ pub async fn file(path: impl AsRef<Path>) -> io::Result<FileStream> {
 /// # Errors
 ///
 /// The file cannot be opened.
-pub async fn file_from(path: impl AsRef<Path>, first_byte: u64) -> io::Result<FileStream> {
+pub async fn file_from(path: impl AsRef<Path>, first_byte: u64) -> io::Result<ReaderStream<File>> {
     let mut file = File::open(path).await?;
     if first_byte > 0 {
         match file.seek(SeekFrom::Start(first_byte.min(MAX_FILE_OFFSET))).await {
@@ -146,19 +143,5 @@ pub async fn file_from(path: impl AsRef<Path>, first_byte: u64) -> io::Result<Fi
             position => position?,
         };
     }
-    Ok(FileStream(ReaderStream::with_capacity(file, CHUNK_BYTES)))
-}
-
-/// The content of a file: see [`file()`].
-///
-/// Reading the stream is cancel safe: a dropped `next()` loses no item.
-#[derive(Debug)]
-pub struct FileStream(ReaderStream<File>);
-
-impl Stream for FileStream {
-    type Item = io::Result<Bytes>;
-
-    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        Pin::new(&mut self.0).poll_next(cx)
-    }
+    Ok(ReaderStream::with_capacity(file, CHUNK_BYTES))
 }

@@ -157,18 +157,18 @@ fn method_without_a_caller_stops_at_its_deadline() {
 
 #[test]
 fn interrupted_shared_method_keeps_its_actor() {
-        run(7, async |mut cluster, database| {
-            let node = database.start(&mut cluster, "a").await;
-            let shop = cluster.node("shop").start().await;
-            cluster.settle().await;
-            for (count, caller) in [(1, &shop), (2, &node)] {
-                let ada = CounterClient::new(caller).key("ada");
-                assert_eq!(ada.note().await, Ok(count));
-                timeout(ms(300), ada.name(1000).into_future()).await.unwrap_err();
-                ada.name(9000).timeout(2 * SECOND).await.unwrap_err();
-                assert_eq!(ada.get().await, Ok(count));
-            }
-        });
+    run(7, async |mut cluster, database| {
+        let node = database.start(&mut cluster, "a").await;
+        let shop = cluster.node("shop").start().await;
+        cluster.settle().await;
+        for (count, caller) in [(1, &shop), (2, &node)] {
+            let ada = CounterClient::new(caller).key("ada");
+            assert_eq!(ada.note().await, Ok(count));
+            timeout(ms(300), ada.name(1000).into_future()).await.unwrap_err();
+            ada.name(9000).timeout(2 * SECOND).await.unwrap_err();
+            assert_eq!(ada.get().await, Ok(count));
+        }
+    });
 }
 
 #[test]

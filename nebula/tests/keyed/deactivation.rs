@@ -139,14 +139,14 @@ fn actors_are_dropped_without_on_leave_when_their_node_is_killed() {
 
 #[test]
 fn remaining_actor_fails_the_shutdown() {
-        run(9, async |mut cluster, database| {
-            let node = cluster.node("a").with(|node| node.grace(ms(100))).start().await;
-            node.serve(database.service()).await.unwrap();
-            // More actors than can deactivate concurrently.
-            for key in 0..1000 {
-                CounterClient::new(&node).key(key.to_string()).note().await.unwrap();
-            }
-            database.books().leave_time = 100 * SECOND;
-            node.shutdown().await.unwrap_err();
-        });
+    run(9, async |mut cluster, database| {
+        let node = cluster.node("a").with(|node| node.grace(ms(100))).start().await;
+        node.serve(database.service()).await.unwrap();
+        // More actors than can deactivate concurrently.
+        for key in 0..1000 {
+            CounterClient::new(&node).key(key.to_string()).note().await.unwrap();
+        }
+        database.books().leave_time = 100 * SECOND;
+        node.shutdown().await.unwrap_err();
+    });
 }

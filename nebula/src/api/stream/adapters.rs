@@ -1,12 +1,12 @@
 //! Adapters between streams of [`Bytes`] and tokio's I/O traits.
 
+use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
-use std::{fmt, io};
 
 use bytes::Bytes;
 use futures_util::stream::{BoxStream, Stream, StreamExt, TryStreamExt, unfold};
-use tokio::io::{AsyncBufRead, AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncBufRead, AsyncRead, AsyncWrite};
 use tokio::sync::mpsc;
 use tokio_util::io::{ReaderStream, StreamReader};
 use tokio_util::sync::PollSender;
@@ -105,24 +105,23 @@ impl AsyncWrite for ByteWriter {
     }
 }
 
-/// Reads a stream of [`Bytes`]: see [`Incoming::into_reader`] and [`Streaming::into_reader`].
-///
-/// End of file means that the stream is complete. Once it has failed, every read fails.
-pub struct ByteReader(StreamReader<BoxStream<'static, io::Result<Bytes>>, Bytes>);
-
-impl ByteReader {
-    fn new(chunks: impl Stream<Item = io::Result<Bytes>> + Send + 'static) -> Self {
-        let chunks = chunks.flat_map(|chunk| {
-            let repeated = chunk.as_ref().err().map(|error| (error.kind(), error.to_string()));
-            let again = move || repeated.clone().map(|(kind, why)| Err(io::Error::new(kind, why)));
-            futures_util::stream::iter([chunk].into_iter().chain(std::iter::from_fn(again)))
-        });
-        Self(StreamReader::new(chunks.boxed()))
-    }
+/// Reads `chunks` as bytes. An error is repeated forever, because `StreamReader` would report an end
+/// of file after it.
+fn chunk_reader(
+    chunks: impl Stream<Item = io::Result<Bytes>> + Send + 'static,
+) -> StreamReader<BoxStream<'static, io::Result<Bytes>>, Bytes> {
+    let chunks = chunks.flat_map(|chunk| {
+        let repeated = chunk.as_ref().err().map(|error| (error.kind(), error.to_string()));
+        let again = move || repeated.clone().map(|(kind, why)| Err(io::Error::new(kind, why)));
+        futures_util::stream::iter([chunk].into_iter().chain(std::iter::from_fn(again)))
+    });
+    StreamReader::new(chunks.boxed())
 }
 
 impl Incoming<Bytes> {
     /// Reads the input as bytes. An aborted upload is an error, as in [`try_next`](Self::try_next).
+    ///
+    /// End of file means that the stream is complete. Once it has failed, every read fails.
     ///
     /// ```
     /// # use {bytes::Bytes, nebula::stream::Incoming};
@@ -130,8 +129,8 @@ impl Incoming<Bytes> {
     ///     tokio::io::copy(&mut body.into_reader(), file).await
     /// }
     /// ```
-    pub fn into_reader(self) -> ByteReader {
-        ByteReader::new(unfold(self, async |mut body| {
+    pub fn into_reader(self) -> impl AsyncBufRead + Send + Unpin {
+        chunk_reader(unfold(self, async |mut body| {
             Some((body.try_next().await.transpose()?, body))
         }))
     }
@@ -143,40 +142,16 @@ where
 {
     /// Reads the reply as bytes. The stream's items must be `Bytes` or `io::Result<Bytes>`.
     ///
+    /// End of file means that the stream is complete. Once it has failed, every read fails.
+    ///
     /// ```
     /// # use {bytes::Bytes, nebula::stream::Streaming};
     /// async fn save(body: Streaming<Bytes>, file: &mut tokio::fs::File) -> std::io::Result<u64> {
     ///     tokio::io::copy(&mut body.into_reader(), file).await
     /// }
     /// ```
-    pub fn into_reader(self) -> ByteReader {
-        ByteReader::new(self.map_err(io::Error::from))
-    }
-}
-
-impl AsyncRead for ByteReader {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_read(cx, buffer)
-    }
-}
-
-impl AsyncBufRead for ByteReader {
-    fn poll_fill_buf(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<&[u8]>> {
-        Pin::new(&mut self.get_mut().0).poll_fill_buf(cx)
-    }
-
-    fn consume(mut self: Pin<&mut Self>, bytes: usize) {
-        Pin::new(&mut self.0).consume(bytes);
-    }
-}
-
-impl fmt::Debug for ByteReader {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ByteReader").finish_non_exhaustive()
+    pub fn into_reader(self) -> impl AsyncBufRead + Send + Unpin {
+        chunk_reader(self.map_err(io::Error::from))
     }
 }
 
@@ -208,7 +183,7 @@ mod tests {
         let (mut writer, chunks) = pipe();
         writer.write_all(b"half").await.unwrap();
         drop(writer);
-        let mut reader = ByteReader::new(chunks);
+        let mut reader = chunk_reader(chunks);
         let mut received = Vec::new();
         for _ in 0..2 {
             let error = reader.read_to_end(&mut received).await.unwrap_err();

@@ -322,7 +322,7 @@ impl<'a, M: Method, Targets> Call<'a, M, Targets> {
     /// delay instead.
     ///
     /// Call this method last: a hedged call can only be awaited, or converted with
-    /// [`reply`](Hedged::reply).
+    /// [`reply`](Hedged::reply). Set its timeout before.
     pub fn hedge(mut self) -> Hedged<'a, M>
     where
         Targets: ChoosesNodes,

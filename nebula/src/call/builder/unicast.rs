@@ -1,7 +1,6 @@
 //! The unicast forms of a call that have their own builder: hedged, and with reply metadata.
 
 use std::fmt;
-use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;

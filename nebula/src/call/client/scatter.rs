@@ -26,8 +26,8 @@ type ItemResult<I, M> = (I, Result<Value<M>, CallError<Error<M>>>);
 ///
 /// At most `max_in_flight` calls (at least 1) run concurrently. Each has its own options and
 /// [replica set](Call::among), fails over alone, and may be [hedged](Call::hedge). Its timeout
-/// starts with its turn. In a handler, all calls [end early](Call::all), and
-/// the items whose turn has not come by then fail without running.
+/// starts with its turn. In a handler, all calls [end early](Call::all), and the items whose turn
+/// has not come by then fail without running.
 ///
 /// Handlers and timeouts keep running while you process a result, but calls start and fail over
 /// only while the stream is polled. A local handler that has to wait moves to a task for that, and

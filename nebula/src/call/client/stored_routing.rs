@@ -122,7 +122,7 @@ fn read_policy(name: &str, key: u64) -> Option<Policy> {
     match name {
         STICKY => Some(Policy::Sticky(StickyKey::from_u64(key))),
         STICKY_BOUNDED => Some(Policy::StickyBounded(StickyKey::from_u64(key))),
-        _ => name.parse().ok(),
+        _ => Policy::from_name(name),
     }
 }
 

@@ -30,10 +30,7 @@ pub struct Agreed<'a, T, E> {
 }
 
 impl<'a, T: Send + 'a, E: Send + 'a> Agreed<'a, T, E> {
-    pub(crate) fn new(
-        call: Multicast<'a, T, E>,
-        threshold: impl Required,
-    ) -> Self {
+    pub(crate) fn new(call: Multicast<'a, T, E>, threshold: impl Required) -> Self {
         Self { call, threshold: threshold.rule() }
     }
 

@@ -2,7 +2,6 @@
 
 use std::fmt;
 use std::hash::Hash;
-use std::str::FromStr;
 
 use super::sticky_key::StickyKey;
 
@@ -24,7 +23,7 @@ use super::sticky_key::StickyKey;
 /// of its peers also comes last, and a node that has rejected a call comes after the others until
 /// its `retry_after`. `Sticky` ignores both. See [Overload](crate::guide::overload).
 ///
-/// In attributes and strings, a policy is written as the variant name in `snake_case`.
+/// In attributes, a policy is written as the variant name in `snake_case`.
 ///
 /// # Outlier detection
 ///
@@ -72,6 +71,11 @@ pub enum Policy {
 }
 
 impl Policy {
+    /// The policy without a key that is displayed as `name`.
+    pub(crate) fn from_name(name: &str) -> Option<Self> {
+        POLICY_NAMES.iter().find(|(known, _)| *known == name).map(|(_, policy)| *policy)
+    }
+
     /// Whether this node comes first if it serves the method.
     pub(crate) fn prefers_local(self) -> bool {
         matches!(self, Self::LocalFirst | Self::Closest)
@@ -131,45 +135,16 @@ impl fmt::Display for Policy {
     }
 }
 
-impl FromStr for Policy {
-    type Err = UnknownPolicy;
-
-    fn from_str(text: &str) -> Result<Self, UnknownPolicy> {
-        match POLICY_NAMES.iter().find(|(name, _)| *name == text) {
-            Some((_, policy)) => Ok(*policy),
-            None if text == "sticky" => Err(UnknownPolicy::LacksKey),
-            None => Err(UnknownPolicy::Name(text.chars().take(64).collect())),
-        }
-    }
-}
-
-/// The string is not a valid [`Policy`].
-#[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
-#[non_exhaustive]
-pub enum UnknownPolicy {
-    /// There is no policy with this name.
-    #[error(
-        "unknown policy `{0}`; expected local_first, round_robin, random, least_loaded, \
-         closest or, in code, `Policy::sticky(key)`"
-    )]
-    Name(Box<str>),
-    /// `sticky` needs a key, which a string cannot provide.
-    #[error(
-        "cannot parse policy `sticky` from a string: it needs a key; use `Policy::sticky(key)`"
-    )]
-    LacksKey,
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn unknown_policy_error_lists_the_known_names() {
-        let error = "round-robin".parse::<Policy>().unwrap_err().to_string();
-        assert!(error.contains("`round-robin`"), "{error}");
+    fn policy_reads_back_as_printed() {
+        assert_eq!(Policy::from_name("round-robin"), None);
+        assert_eq!(Policy::from_name("sticky"), None);
         for (name, policy) in POLICY_NAMES {
-            assert!(error.contains(name), "{error}");
+            assert_eq!(Policy::from_name(name), Some(policy));
             assert_eq!(policy.to_string(), name);
         }
     }

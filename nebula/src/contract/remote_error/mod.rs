@@ -183,27 +183,3 @@ pub fn deserialize<'de, E: From<RemoteError>, D: Deserializer<'de>>(
 ) -> Result<E, D::Error> {
     RemoteError::deserialize(deserializer).map(E::from)
 }
-
-/// The adapter for a foreign error that can be built from an [`io::Error`]:
-/// `#[serde(with = "nebula::remote_error::via_io")]`.
-///
-/// Whichever variant was sent, the caller gets the type's I/O variant, with the original message
-/// and causes.
-pub mod via_io {
-    use std::io;
-
-    use serde::Deserializer;
-
-    pub use crate::contract::remote_error::serialize;
-
-    /// Rebuilds an error from an [`io::Error`] that holds the [`RemoteError`](super::RemoteError).
-    ///
-    /// # Errors
-    ///
-    /// The input is not a `RemoteError`.
-    pub fn deserialize<'de, E: From<io::Error>, D: Deserializer<'de>>(
-        deserializer: D,
-    ) -> Result<E, D::Error> {
-        crate::contract::remote_error::deserialize::<io::Error, D>(deserializer).map(E::from)
-    }
-}

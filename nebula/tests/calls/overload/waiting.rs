@@ -81,14 +81,8 @@ fn call_waits_only_if_it_opts_in_and_only_until_its_deadline() {
             assert_eq!(error.executed(), Executed::No);
             assert!((ms(8000)..=ms(10_000)).contains(&began.elapsed()), "{:?}", began.elapsed());
 
-            let by_name = caller.call_raw("Import", "row", serde_json::json!([0]));
-            let (typed, by_name) = tokio::join!(
-                import.row(0).to(db.id()).wait_for_capacity(),
-                by_name.timeout(ms(60_000)).wait_for_capacity()
-            );
-            typed.unwrap();
-            by_name.unwrap();
-            assert_eq!(importer.0.load(SeqCst), 10);
+            import.row(0).to(db.id()).wait_for_capacity().await.unwrap();
+            assert_eq!(importer.0.load(SeqCst), 9);
         });
     }
 }

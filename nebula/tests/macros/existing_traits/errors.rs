@@ -25,23 +25,12 @@ pub(super) fn cannot_save() -> SaveError {
     SaveError(io::Error::new(ErrorKind::StorageFull, "the disk is full"))
 }
 
-/// A third-party error that can be built from an I/O error, like that of sqlx.
-#[derive(Debug, thiserror::Error)]
-enum DriverError {
-    #[error("no rows")]
-    NoRows,
-    #[error(transparent)]
-    Io(#[from] io::Error),
-}
-
 #[derive(Debug, thiserror::Error, Deserialize, Serialize)]
 enum StoreError {
     #[error("io")]
     Io(#[serde(with = "nebula::remote_error")] io::Error),
     #[error(transparent)]
     Other(#[serde(with = "nebula::remote_error")] anyhow::Error),
-    #[error(transparent)]
-    Driver(#[serde(with = "nebula::remote_error::via_io")] DriverError),
     #[error(transparent)]
     Parse(RemoteError),
     #[error("remote call failed")]
@@ -83,7 +72,6 @@ trait Fails {
         Err(match number {
             0 => StoreError::Io(ErrorKind::NotFound.into()),
             1 => StoreError::Other(cannot_save().into()),
-            2 => StoreError::Driver(DriverError::NoRows),
             _ => StoreError::Parse(RemoteError::new(std::fmt::Error)),
         })
     }
@@ -127,8 +115,7 @@ async fn assert_own_errors(service: &impl Fails) {
     let variant = async |number| service.variant(number).await.unwrap_err();
     assert_matches!(variant(0).await, StoreError::Io(io) if io.kind() == ErrorKind::NotFound);
     assert_eq!(chain(&variant(1).await), CHAIN);
-    assert_eq!(variant(2).await.to_string(), "no rows");
-    assert_eq!(variant(3).await.to_string(), std::fmt::Error.to_string());
+    assert_eq!(variant(2).await.to_string(), std::fmt::Error.to_string());
 }
 
 #[tokio::test(start_paused = true)]

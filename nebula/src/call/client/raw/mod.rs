@@ -145,13 +145,6 @@ impl<'a, V: Wire> RawCall<'a, V> {
         self
     }
 
-    /// Retries until the deadline while every node is overloaded: see
-    /// [`Options::wait_for_capacity`].
-    pub fn wait_for_capacity(mut self) -> Self {
-        self.options = self.options.wait_for_capacity();
-        self
-    }
-
     /// Declares that the method is idempotent, so that the call fails over even if a lost node may
     /// have run it.
     ///

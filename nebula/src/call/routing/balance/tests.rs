@@ -3,7 +3,6 @@ use rand::SeedableRng;
 use rand::rngs::SmallRng;
 
 use super::*;
-use crate::contract::info::policy::UnknownPolicy;
 
 const MS: Duration = Duration::from_millis(1);
 
@@ -136,17 +135,6 @@ proptest! {
         all[(gone + 1) % usize::from(count)].is_local = true;
         expected.push(node);
         prop_assert_eq!(&ranked(&all), &expected);
-    }
-
-    #[test]
-    fn policy_reads_back_as_printed(policy in any_policy(), text in "\\PC*") {
-        match (policy.to_string().parse::<Policy>(), policy) {
-            (parsed, Policy::Sticky(_)) => prop_assert_eq!(parsed, Err(UnknownPolicy::LacksKey)),
-            (parsed, policy) => prop_assert_eq!(parsed, Ok(policy)),
-        }
-        if let Ok(policy) = text.parse::<Policy>() {
-            prop_assert_eq!(policy.to_string(), text);
-        }
     }
 }
 

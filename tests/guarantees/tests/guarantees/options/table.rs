@@ -325,11 +325,7 @@ const PLUGINS: &[DrawnOption] = &[
 const ACTORS: &[DrawnOption] = &[
     actors("few_actors", "Service::max_objects", &[Service(|it, _| it.max_objects(8))]),
     actors("brief_actors", "Service::idle_after", &[Service(|it, _| it.idle_after(ms(200)))]),
-    actors(
-        "strict_actors",
-        "Service::mailbox",
-        &[Service(|it, _| it.mailbox(16))],
-    ),
+    actors("strict_actors", "Service::mailbox", &[Service(|it, _| it.mailbox(16))]),
     actors(
         "reactivated_actors",
         "Service::reactivate_after_move",

@@ -172,7 +172,7 @@ pub(super) fn rows() -> Vec<Case> {
             ShopClient::named(&w.web, "impatient").unwrap().work(1000).await.unwrap_err();
             service.drain(ms(100)).await.unwrap();
         }),
-        row("file file_from FileStream", async |_, cut| {
+        row("file file_from", async |_, cut| {
             let file = tempfile::NamedTempFile::new().unwrap();
             std::fs::write(&file, "content").unwrap();
             cut.run(files::file(&file)).await;

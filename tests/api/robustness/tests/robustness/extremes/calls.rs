@@ -38,7 +38,7 @@ async fn read_all<T, E: std::fmt::Display>(mut items: Streaming<T, E>) -> Outcom
 
 pub(super) fn rows() -> Vec<Case> {
     vec![
-        row("Call::timeout Hedged::timeout Options::timeout", TIMES_OUT, async |w, x| {
+        row("Call::timeout Options::timeout", TIMES_OUT, async |w, x| {
             on_both(w, async |shop| {
                 let results = [
                     shop.work(1).timeout(x.time()).hedge().await,
