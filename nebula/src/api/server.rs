@@ -12,7 +12,7 @@
 //! }
 //! ```
 
-pub use crate::serve::supervisor::children::{Outcome, Strategy};
+pub use crate::serve::supervisor::children::Outcome;
 pub use crate::serve::supervisor::lifecycle::{
     DesiredState, Failure, LifecycleError, NotReady, ServiceState, ServiceStatus,
 };

@@ -1,6 +1,5 @@
 //! The task that supervises the children of one plugin.
 
-use std::collections::VecDeque;
 use std::future::ready;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -18,8 +17,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::restart_limiter::RestartLimiter;
-use super::supervisor::{ChildExitReaction, Supervisor};
+use super::supervisor::Supervisor;
 use super::{ChildResult, ChildSpec, Children, MAX_CHILDREN};
 
 /// How long to wait for an aborted child, which may block its thread and never exit.
@@ -35,7 +33,7 @@ impl Children {
         plugin: impl Into<Arc<str>>,
         on_escalate: impl FnOnce(String) + Send + 'static,
     ) -> Result<ChildrenHandle, String> {
-        let Self { children, strategy, max_restarts, window, grace } = self;
+        let Self { children, grace } = self;
         let count = children.len();
         if count > MAX_CHILDREN {
             return Err(format!(
@@ -43,10 +41,8 @@ impl Children {
             ));
         }
         let names = children.iter().map(|child| (Arc::clone(&child.name), child.restart));
-        let supervisor =
-            Supervisor::new(names, strategy, RestartLimiter::new(max_restarts, window));
-        let slots =
-            children.into_iter().map(|child| ChildSlot { child, generation: 0, stop: None });
+        let supervisor = Supervisor::new(names);
+        let slots = children.into_iter().map(|child| ChildSlot { child, stop: None });
         let stop = CancellationToken::new();
         let stop_all = CancellationToken::new();
         let mut driver = SupervisorTask {
@@ -54,7 +50,6 @@ impl Children {
             supervisor,
             slots: slots.collect(),
             tasks: FuturesUnordered::new(),
-            pending_exits: VecDeque::new(),
             grace,
             root_token: stop_all.clone(),
             shared_deadline: None,
@@ -98,8 +93,6 @@ struct SupervisorTask {
     slots: Vec<ChildSlot>,
     /// The current runs. Dropping one aborts it.
     tasks: FuturesUnordered<BoxFuture<'static, ChildExit>>,
-    /// Runs that exited while the driver was waiting for another run.
-    pending_exits: VecDeque<ChildExit>,
     grace: Duration,
     /// The parent of the tokens of all runs.
     root_token: CancellationToken,
@@ -111,8 +104,6 @@ struct SupervisorTask {
 /// A child and its current run, if there is one.
 struct ChildSlot {
     child: ChildSpec,
-    /// The generation of the current run. The exit of an earlier run is ignored.
-    generation: u64,
     /// The handles that cancel and abort the current run.
     stop: Option<(CancellationToken, AbortHandle)>,
 }
@@ -120,26 +111,17 @@ struct ChildSlot {
 /// The exit of a run.
 struct ChildExit {
     index: usize,
-    generation: u64,
     result: ChildResult,
 }
 
 impl SupervisorTask {
     async fn run(mut self, stop: CancellationToken) {
         loop {
-            if !stop.is_cancelled()
-                && let Some(exit) = self.pending_exits.pop_front()
-            {
-                self.on_exit(exit).await;
-                continue;
-            }
             let next = self.supervisor.next_restart_at();
             tokio::select! {
                 biased;
                 () = stop.cancelled() => break,
-                Some(exit) = self.tasks.next(), if !self.tasks.is_empty() => {
-                    self.pending_exits.push_back(exit);
-                }
+                Some(exit) = self.tasks.next(), if !self.tasks.is_empty() => self.on_exit(exit),
                 () = or_pending(next.map(sleep_until)) => {
                     for index in self.supervisor.take_due(Instant::now()) {
                         self.start(index);
@@ -154,28 +136,24 @@ impl SupervisorTask {
 
     fn start(&mut self, index: usize) {
         let Some(slot) = self.slots.get_mut(index) else { return };
-        slot.generation += 1;
         let token = self.root_token.child_token();
         let future = catch_unwind(AssertUnwindSafe(|| (slot.child.factory)(token.clone())));
         let body = future.unwrap_or_else(|panic| ready(Err(panicked(panic))).boxed());
         let caught = AssertUnwindSafe(body).catch_unwind();
         let task = tokio::spawn(caught.map(|exit| exit.map_err(panicked).flatten()).boxed());
         slot.stop = Some((token, task.abort_handle()));
-        let generation = slot.generation;
         let exit = AbortOnDropHandle::new(task).map(move |joined| {
             let result = joined.unwrap_or_else(|_| Err("task was aborted".into()));
-            ChildExit { index, generation, result }
+            ChildExit { index, result }
         });
         self.tasks.push(exit.boxed());
     }
 
-    /// Executes the supervisor's reaction to a child's exit, unless the child was stopped
-    /// deliberately.
-    async fn on_exit(&mut self, ChildExit { index, generation, result }: ChildExit) {
+    /// Reports a child that has exited on its own to the supervisor.
+    fn on_exit(&mut self, ChildExit { index, result }: ChildExit) {
         let Some(slot) = self.slots.get_mut(index) else { return };
-        if slot.generation != generation || slot.stop.take().is_none() {
-            return;
-        }
+        slot.stop = None;
+
         let plugin = &self.plugin;
         let name = Arc::clone(&slot.child.name);
         match &result {
@@ -195,23 +173,15 @@ impl SupervisorTask {
                 );
             }
         }
-        match self.supervisor.on_exit(index, &result, Instant::now()) {
-            ChildExitReaction::Nothing => {}
-            ChildExitReaction::Stop(siblings) => {
-                for sibling in siblings {
-                    self.stop(sibling).await;
-                }
-            }
-            ChildExitReaction::Escalate(reason) => {
-                tracing::error!(
-                    target: "nebula::service::children::driver",
-                    plugin = %plugin,
-                    "restart limit exceeded; no longer restarting child tasks: {reason}"
-                );
-                if let Some(escalate) = self.on_escalate.take() {
-                    escalate(reason);
-                }
-            }
+
+        let Some(reason) = self.supervisor.on_exit(index, &result, Instant::now()) else { return };
+        tracing::error!(
+            target: "nebula::service::children::driver",
+            plugin = %plugin,
+            "restart limit exceeded; no longer restarting child tasks: {reason}"
+        );
+        if let Some(escalate) = self.on_escalate.take() {
+            escalate(reason);
         }
     }
 
@@ -220,11 +190,10 @@ impl SupervisorTask {
     async fn stop(&mut self, index: usize) {
         let Some(slot) = self.slots.get_mut(index) else { return };
         let Some((token, abort)) = slot.stop.take() else { return };
-        let generation = slot.generation;
         let name = Arc::clone(&slot.child.name);
         token.cancel();
         let grace = self.remaining_grace();
-        if timeout(grace, self.wait_for_exit(index, generation)).await.is_ok() {
+        if timeout(grace, self.wait_for_exit(index)).await.is_ok() {
             return;
         }
         let plugin = &self.plugin;
@@ -235,7 +204,7 @@ impl SupervisorTask {
             "child task did not exit within its grace period of {grace:?}; aborting it"
         );
         abort.abort();
-        if timeout(ABORT_TIMEOUT, self.wait_for_exit(index, generation)).await.is_err() {
+        if timeout(ABORT_TIMEOUT, self.wait_for_exit(index)).await.is_err() {
             let plugin = &self.plugin;
             tracing::error!(
                 target: "nebula::service::children::driver",
@@ -256,16 +225,15 @@ impl SupervisorTask {
         shared_deadline.saturating_duration_since(Instant::now())
     }
 
-    async fn wait_for_exit(&mut self, index: usize, generation: u64) {
-        let is_awaited = |exit: &ChildExit| (exit.index, exit.generation) == (index, generation);
-        if self.pending_exits.iter().any(is_awaited) {
-            return;
-        }
+    async fn wait_for_exit(&mut self, index: usize) {
         while let Some(exit) = self.tasks.next().await {
-            if is_awaited(&exit) {
+            if exit.index == index {
                 return;
             }
-            self.pending_exits.push_back(exit);
+            // That child has exited before its turn, so there is nothing left to stop.
+            if let Some(slot) = self.slots.get_mut(exit.index) {
+                slot.stop = None;
+            }
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Supervised tasks of a plugin, which are restarted when they fail.
 //!
 //! Guarantee: the children of a plugin do not outlive it. A failed child is restarted according to
-//! its [`Restart`] policy and the shared [`Strategy`]. If the restart limit is exceeded, the
+//! its [`Restart`] policy. If the restart limit is exceeded, the
 //! supervisor escalates, reporting the failure once. Panics count as failures. Dropping
 //! [`ChildrenHandle`] aborts all children.
 //!
@@ -9,12 +9,12 @@
 //! token, waits for the grace period, and then aborts the task. Children are stopped one by one, in
 //! reverse start order.
 //!
-//! This follows OTP supervisors (<https://www.erlang.org/doc/system/sup_princ.html>), with two
+//! This follows OTP's one-for-one supervisors (<https://www.erlang.org/doc/system/sup_princ.html>), with two
 //! differences. Restarts back off, except for the first in the window. After escalating, the
 //! supervisor stops restarting children but leaves the remaining children running, so that the
 //! service can shut down all plugins gracefully.
 //!
-//! Limits: at most `MAX_CHILDREN` children, and 1000 recorded restarts.
+//! Limits: at most `MAX_CHILDREN` children.
 
 mod driver;
 mod restart_limiter;
@@ -32,9 +32,6 @@ pub(crate) use driver::ChildrenHandle;
 
 /// The maximum number of children of a plugin.
 pub(crate) const MAX_CHILDREN: usize = 1024;
-/// The default restart intensity, as in OTP.
-const DEFAULT_MAX_RESTARTS: u32 = 3;
-const DEFAULT_RESTART_WINDOW: Duration = Duration::from_secs(5);
 /// The default grace period of a child.
 const DEFAULT_GRACE_PERIOD: Duration = Duration::from_secs(5);
 
@@ -47,18 +44,6 @@ pub enum Restart {
     OnFailure,
     /// The child is always restarted.
     Always,
-}
-
-/// The restart strategy: which siblings are restarted together with a child.
-#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-pub enum Strategy {
-    /// No siblings.
-    #[default]
-    OneForOne,
-    /// All children. Those with [`Restart::Never`] are only stopped.
-    OneForAll,
-    /// The siblings added after the child. Those with [`Restart::Never`] are only stopped.
-    RestForOne,
 }
 
 /// The output of a child's future: `()`, a `Result` whose `Err` counts as a failure, or `!`.
@@ -100,9 +85,12 @@ type ChildResult = Result<(), String>;
 /// s by default, the child is aborted at its next await point. A child may exit on its own at any
 /// time: see [`Restart`].
 ///
+/// The first restart is immediate, and further ones use exponential backoff from 0.1 s. After more
+/// than 3 restarts within 5 s, across all children, the service fails: it is stopped completely and
+/// restarted after a delay.
+///
 /// ```
 /// use std::time::Duration;
-/// use nebula::server::Strategy;
 /// use nebula::{Children, Restart};
 ///
 /// let children = Children::new()
@@ -111,16 +99,11 @@ type ChildResult = Result<(), String>;
 ///             // Sweep.
 ///         }
 ///         Ok::<_, std::io::Error>(())
-///     })
-///     .strategy(Strategy::OneForOne)
-///     .intensity(3, Duration::from_secs(5));
+///     });
 /// # drop(children);
 /// ```
 pub struct Children {
     children: Vec<ChildSpec>,
-    strategy: Strategy,
-    max_restarts: u32,
-    window: Duration,
     grace: Duration,
 }
 
@@ -135,15 +118,7 @@ struct ChildSpec {
 impl Children {
     /// Creates an empty set of children.
     pub fn new() -> Self {
-        let children = Vec::new();
-        let strategy = Strategy::default();
-        Self {
-            children,
-            strategy,
-            max_restarts: DEFAULT_MAX_RESTARTS,
-            window: DEFAULT_RESTART_WINDOW,
-            grace: DEFAULT_GRACE_PERIOD,
-        }
+        Self { children: Vec::new(), grace: DEFAULT_GRACE_PERIOD }
     }
 
     /// Adds a child. `run` is called on each start, with a new token. The name appears in logs and
@@ -160,30 +135,6 @@ impl Children {
     {
         let factory = Box::new(move |stop| run(stop).map(Outcome::into_result).boxed());
         self.children.push(ChildSpec { name: name.into(), restart, factory });
-        self
-    }
-
-    /// Sets which other children are restarted together with a child. The default is
-    /// [`Strategy::OneForOne`].
-    #[must_use]
-    pub fn strategy(mut self, strategy: Strategy) -> Self {
-        self.strategy = strategy;
-        self
-    }
-
-    /// Sets the restart intensity: the maximum number of restarts, across all children, within a
-    /// sliding window.
-    ///
-    /// The default is 3 restarts within 5 s. The limit is at most 1000 restarts, and the window at
-    /// least 1 ms. If the limit is exceeded, the service fails: it is stopped completely and
-    /// restarted after a delay.
-    ///
-    /// The first restart is immediate. Further restarts within the window use exponential backoff,
-    /// doubling from 0.1 s. The delay is capped, so that a crash loop still exceeds the limit.
-    #[must_use]
-    pub fn intensity(mut self, max_restarts: u32, window: Duration) -> Self {
-        self.max_restarts = max_restarts;
-        self.window = window;
         self
     }
 

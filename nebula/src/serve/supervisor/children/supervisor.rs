@@ -1,4 +1,4 @@
-//! Decides how to react to a child's exit: which children restart and when, or whether the restart
+//! Decides how to react to a child's exit: whether and when it restarts, or whether the restart
 //! limit is exceeded.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
@@ -10,25 +10,13 @@ use nebula_util::text::Safe;
 use tokio::time::Instant;
 
 use super::restart_limiter::RestartLimiter;
-use super::{ChildResult, Restart, Strategy};
-
-/// The reaction to a child's exit.
-#[derive(Clone, Debug, Eq, PartialEq)]
-pub(crate) enum ChildExitReaction {
-    /// The child is not restarted, and its siblings keep running.
-    Nothing,
-    /// Stop these children now, in this order. [`Supervisor::take_due`] returns those to restart.
-    Stop(Vec<usize>),
-    /// The limit is exceeded: no child is restarted. The message names the child that exited last.
-    Escalate(String),
-}
+use super::{ChildResult, Restart};
 
 /// The state of the children, which are identified by their position in the start order.
 #[derive(Debug)]
 pub(crate) struct Supervisor {
     /// The name and the policy of each child.
     children: Vec<(Arc<str>, Restart)>,
-    strategy: Strategy,
     limiter: RestartLimiter,
     escalated: bool,
     /// The scheduled start time of each child with a pending restart.
@@ -37,55 +25,40 @@ pub(crate) struct Supervisor {
 
 impl Supervisor {
     /// Creates a supervisor of running children.
-    pub(crate) fn new(
-        children: impl IntoIterator<Item = (Arc<str>, Restart)>,
-        strategy: Strategy,
-        limiter: RestartLimiter,
-    ) -> Self {
+    pub(crate) fn new(children: impl IntoIterator<Item = (Arc<str>, Restart)>) -> Self {
         let children = children.into_iter().collect();
         let pending_restarts = BTreeMap::new();
-        Self { children, strategy, limiter, escalated: false, pending_restarts }
+        Self { children, limiter: RestartLimiter::default(), escalated: false, pending_restarts }
     }
 
-    /// Returns the reaction to a child that exited on its own.
+    /// Schedules the restart of a child that exited on its own, if its policy asks for one. Returns
+    /// the reason to escalate if that exceeds the restart limit; no child is restarted from then on.
     pub(crate) fn on_exit(
         &mut self,
         index: usize,
         result: &ChildResult,
         now: Instant,
-    ) -> ChildExitReaction {
-        let Some((name, restart)) = self.children.get(index) else {
-            return ChildExitReaction::Nothing;
-        };
+    ) -> Option<String> {
+        let (name, restart) = self.children.get(index)?;
         let should_restart = match restart {
             Restart::Never => false,
             Restart::OnFailure => result.is_err(),
             Restart::Always => true,
         };
         if !should_restart || self.escalated {
-            return ChildExitReaction::Nothing;
+            return None;
         }
         let Some(delay) = self.limiter.record_restart(now) else {
             self.escalated = true;
             self.pending_restarts.clear();
             let reason = Safe(result.as_ref().err().map_or("completed normally", String::as_str));
             let name = Safe(name);
-            let limit = self.limiter.describe_limit();
-            return ChildExitReaction::Escalate(format!(
-                "child `{name}` exited: {reason}; {limit}"
-            ));
+            let limit = RestartLimiter::describe_limit();
+            return Some(format!("child `{name}` exited: {reason}; {limit}"));
         };
-        let affected = match self.strategy {
-            Strategy::OneForOne => index..index + 1,
-            Strategy::OneForAll => 0..self.children.len(),
-            Strategy::RestForOne => index..self.children.len(),
-        };
-        // A child with `Restart::Never` is not restarted with the others.
-        let to_restart = affected.clone().filter(|other| {
-            self.children.get(*other).is_some_and(|(_, restart)| *restart != Restart::Never)
-        });
-        self.pending_restarts.extend(to_restart.map(|other| (other, now + delay)));
-        ChildExitReaction::Stop(affected.rev().filter(|other| *other != index).collect())
+
+        self.pending_restarts.insert(index, now + delay);
+        None
     }
 
     /// Returns the time of the next restart.
@@ -108,7 +81,6 @@ mod tests {
 
     use super::*;
     use Restart::{Always, Never, OnFailure};
-    use Strategy::{OneForAll, OneForOne, RestForOne};
 
     const MS: Duration = Duration::from_millis(1);
     const SECOND: Duration = Duration::from_secs(1);
@@ -119,11 +91,11 @@ mod tests {
         Instant::now()
     }
 
-    fn supervisor(restarts: &[Restart], strategy: Strategy) -> Supervisor {
+    fn supervisor(restarts: &[Restart]) -> Supervisor {
         let children = restarts.iter().enumerate();
         let children =
             children.map(|(index, restart)| (Arc::from(format!("child {index}")), *restart));
-        Supervisor::new(children, strategy, RestartLimiter::new(3, 5 * SECOND))
+        Supervisor::new(children)
     }
 
     fn failed() -> ChildResult {
@@ -140,13 +112,8 @@ mod tests {
             (Always, Ok(()), true),
             (Always, failed(), true),
         ] {
-            let (mut supervisor, now) = (supervisor(&[restart], OneForOne), start());
-            let reaction = if to_restart {
-                ChildExitReaction::Stop(Vec::new())
-            } else {
-                ChildExitReaction::Nothing
-            };
-            assert_eq!(supervisor.on_exit(0, &result, now), reaction, "{restart:?} {result:?}");
+            let (mut supervisor, now) = (supervisor(&[restart]), start());
+            assert_eq!(supervisor.on_exit(0, &result, now), None, "{restart:?} {result:?}");
             assert_eq!(supervisor.next_restart_at(), to_restart.then_some(now));
             assert_eq!(supervisor.take_due(now).len(), usize::from(to_restart));
             assert_eq!(supervisor.next_restart_at(), None);
@@ -154,26 +121,8 @@ mod tests {
     }
 
     #[test]
-    fn strategy_decides_which_children_restart_together() {
-        let restarts = [OnFailure, Always, Never, OnFailure];
-        for (strategy, stopped, started) in [
-            (OneForOne, vec![], vec![1]),
-            (OneForAll, vec![3, 2, 0], vec![0, 1, 3]),
-            (RestForOne, vec![3, 2], vec![1, 3]),
-        ] {
-            let (mut supervisor, now) = (supervisor(&restarts, strategy), start());
-            assert_eq!(
-                supervisor.on_exit(1, &failed(), now),
-                ChildExitReaction::Stop(stopped),
-                "{strategy:?}"
-            );
-            assert_eq!(supervisor.take_due(now), started);
-        }
-    }
-
-    #[test]
     fn each_child_restarts_after_its_own_delay() {
-        let (mut supervisor, now) = (supervisor(&[Always; 3], OneForOne), start());
+        let (mut supervisor, now) = (supervisor(&[Always; 3]), start());
         supervisor.on_exit(2, &failed(), now);
         supervisor.on_exit(0, &failed(), now);
         supervisor.on_exit(1, &failed(), now);
@@ -185,16 +134,14 @@ mod tests {
 
     #[test]
     fn supervisor_gives_up_once_and_permanently_over_the_restart_limit() {
-        let (mut supervisor, now) = (supervisor(&[Always; 2], OneForOne), start());
+        let (mut supervisor, now) = (supervisor(&[Always; 2]), start());
         for _ in 0..3 {
-            assert_eq!(supervisor.on_exit(0, &failed(), now), ChildExitReaction::Stop(Vec::new()));
+            assert_eq!(supervisor.on_exit(0, &failed(), now), None);
         }
-        let ChildExitReaction::Escalate(escalated) = supervisor.on_exit(1, &Ok(()), now) else {
-            panic!()
-        };
+        let escalated = supervisor.on_exit(1, &Ok(()), now).unwrap();
         let message = "child `child 1` exited: completed normally; more than 3 restarts within 5s";
         assert_eq!(escalated, message);
         assert_eq!(supervisor.next_restart_at(), None);
-        assert_eq!(supervisor.on_exit(0, &failed(), now + 60 * SECOND), ChildExitReaction::Nothing);
+        assert_eq!(supervisor.on_exit(0, &failed(), now + 60 * SECOND), None);
     }
 }

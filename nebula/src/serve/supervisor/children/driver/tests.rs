@@ -7,7 +7,7 @@ use tokio::sync::oneshot;
 use tokio::time::sleep;
 
 use super::*;
-use crate::serve::supervisor::children::{Restart, Strategy};
+use crate::serve::supervisor::children::Restart;
 
 const MS: Duration = Duration::from_millis(1);
 const SECOND: Duration = Duration::from_secs(1);
@@ -86,27 +86,20 @@ async fn children_start_in_order_and_stop_in_reverse() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn failed_child_restarts_with_the_children_of_its_strategy() {
+async fn failed_child_restarts_alone() {
     let names = [
         ("a", Restart::Always),
         ("b", Restart::OnFailure),
         ("c", Restart::Never),
         ("d", Restart::Always),
     ];
-    for (strategy, said) in [
-        (Strategy::OneForOne, "b+"),
-        (Strategy::OneForAll, "d- c- a- a+ b+ d+"),
-        (Strategy::RestForOne, "d- c- b+ d+"),
-    ] {
-        let (journal, fails) = (Journal::default(), PendingFailures::default());
-        let children = Children::new().strategy(strategy);
-        let running = start(with(children, &journal, &names, &fails));
-        journal.read();
-        fails.lock().unwrap().push("b");
-        sleep(SECOND).await;
-        assert_eq!(journal.read(), said, "{strategy:?}");
-        running.stop(60 * SECOND).await;
-    }
+    let (journal, fails) = (Journal::default(), PendingFailures::default());
+    let running = start(with(Children::new(), &journal, &names, &fails));
+    journal.read();
+    fails.lock().unwrap().push("b");
+    sleep(SECOND).await;
+    assert_eq!(journal.read(), "b+");
+    running.stop(60 * SECOND).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -235,8 +228,7 @@ async fn dropping_the_stop_future_aborts_the_children() {
 #[tokio::test(start_paused = true)]
 async fn stop_cancels_the_pending_restart_of_a_child() {
     let (journal, fails) = (Journal::default(), PendingFailures::default());
-    let children = Children::new().intensity(3, 3600 * SECOND);
-    let running = start(with(children, &journal, &[("a", Restart::Always)], &fails));
+    let running = start(with(Children::new(), &journal, &[("a", Restart::Always)], &fails));
     *fails.lock().unwrap() = vec!["a", "a"];
     // The second restart waits a tenth of a second.
     sleep(60 * MS).await;
@@ -246,19 +238,13 @@ async fn stop_cancels_the_pending_restart_of_a_child() {
     assert_eq!(journal.read(), "");
 }
 
-/// Stopping all children concurrently uses one shared grace period, even for children that are
-/// already being stopped because a sibling failed.
 #[tokio::test(start_paused = true)]
-async fn children_share_one_grace_period_when_stopped_during_a_one_for_all_restart() {
-    let (journal, fails) = (Journal::default(), PendingFailures::default());
-    let children = Children::new().strategy(Strategy::OneForAll).grace(10 * SECOND);
-    let mut children = with(children, &journal, &[("a", Restart::Always)], &fails);
+async fn children_share_one_grace_period_after_the_limit_of_a_stop() {
+    let mut children = Children::new().grace(10 * SECOND);
     for name in ["b", "c", "d", "e"] {
         children = children.child(name, Restart::Always, |_| std::future::pending::<()>());
     }
     let running = start(children);
-    fails.lock().unwrap().push("a");
-    sleep(SECOND).await;
     let began = Instant::now();
     running.stop(SECOND).await;
     // At most the current child's remaining grace period, plus the shared grace period.

@@ -64,7 +64,7 @@ impl Plugin for Flaky {
                 Ok(())
             }
         });
-        Ok(children.intensity(self.0.u32(), self.0.time()).grace(self.0.time()))
+        Ok(children.grace(self.0.time()))
     }
 }
 
@@ -115,17 +115,13 @@ pub(super) fn rows() -> Vec<Case> {
             sleep(ms(100)).await;
             Ok(w.db.service("Shop").unwrap().drain(x.time()).await?)
         }),
-        row(
-            "Children::intensity Children::grace",
-            ["more than 0 restarts", WORKS],
-            async |w, x| {
-                let service = w.db.serve(store().plugin(Flaky(x))).await?;
-                sleep(ms(500)).await;
-                let status = service.status();
-                service.stop().await?;
-                if status.accepts_calls() { Ok(()) } else { Err(status.into()) }
-            },
-        ),
+        row("Children::grace", [WORKS; 2], async |w, x| {
+            let service = w.db.serve(store().plugin(Flaky(x))).await?;
+            sleep(ms(500)).await;
+            let status = service.status();
+            service.stop().await?;
+            if status.accepts_calls() { Ok(()) } else { Err(status.into()) }
+        }),
         row("Service::max_objects Service::idle_after", [WORKS; 2], async |w, x| {
             run_actors(w, pages().max_objects(x.size()).idle_after(x.time())).await
         }),
