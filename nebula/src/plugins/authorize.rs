@@ -19,7 +19,7 @@ use crate::serve::supervisor::children::Children;
 /// `forbidden` and the rule that applied. Rejected calls have not been executed.
 ///
 /// Rules are checked in order, and the first one that matches the caller and the method decides. If
-/// none matches, the call is rejected, unless [`allow_others`](Self::allow_others) is set.
+/// none matches, the call is rejected, unless [`others`](AuthorizeConfig::others) allows it.
 ///
 /// **Names and tags are authenticated only with [certificates](crate::NodeBuilder::certs).** With a
 /// cluster secret they are self-reported: every node that is admitted to the realm can call itself
@@ -58,7 +58,7 @@ use crate::serve::supervisor::children::Children;
 ///
 /// let web = Rule::allow(Who::tag("web")).method("find").method("list_*");
 /// assert_eq!(web.to_string(), "allow &web: find, list_*");
-/// let authorize = Authorize::new().rule(Rule::deny(Who::name("web-3"))).rule(web).allow_name("db-*");
+/// let authorize = Authorize::new().rule(Rule::deny(Who::name("web-3"))).rule(web).allow_tag("db");
 /// # drop(authorize);
 /// ```
 #[derive(Debug)]
@@ -117,23 +117,10 @@ impl Authorize {
         self
     }
 
-    /// Allows nodes with this name to call all methods. See [`Who::Name`] for the syntax.
-    #[must_use]
-    pub fn allow_name(self, name: impl Into<String>) -> Self {
-        self.rule(Rule::allow(Who::name(name)))
-    }
-
     /// Allows nodes with this tag to call all methods.
     #[must_use]
     pub fn allow_tag(self, tag: impl Into<String>) -> Self {
         self.rule(Rule::allow(Who::tag(tag)))
-    }
-
-    /// Allows callers that no rule matches.
-    #[must_use]
-    pub fn allow_others(mut self) -> Self {
-        self.settings.change(|config| config.others = Verdict::Allow);
-        self
     }
 
     /// Also checks calls from the serving node itself.

@@ -4,8 +4,7 @@
 //! So the `before` hook attaches a `HeaderReads` recorder to the call, and `around` then:
 //!
 //! 1. looks the call up under each set of headers that earlier calls of the method have read;
-//! 2. with `single_flight`, waits for an identical call in progress (a *flight*), or begins one;
-//! 3. runs the method, and stores the reply under the headers that this call has read.
+//! 2. runs the method, and stores the reply under the headers that this call has read.
 //!
 //! Plugins *above* the cache wrap its `around`, and those *below* it run inside.
 
@@ -39,11 +38,6 @@ const DEFAULT_BYTES: u64 = 64 << 20;
 const MAX_BYTES: u64 = 1 << 40;
 /// The maximum time to live: 30 days.
 const MAX_TTL_MS: u64 = 30 * 24 * 60 * 60 * 1000;
-
-/// How often a call may wait for an identical call. The first flight may reveal that the reply
-/// varies by headers in which its waiters differ. They then coalesce once more, each with the calls
-/// that have the same values.
-const MAX_FLIGHT_ROUNDS: usize = 2;
 
 /// Caches replies for a time to live, keyed by method and arguments. The method does not run on a
 /// cache hit.
@@ -105,8 +99,6 @@ pub struct CacheConfig {
     pub ttl_ms: u64,
     /// The wire names of the methods whose replies are cached.
     pub methods: Vec<String>,
-    /// Whether the replies of all idempotent methods are cached, regardless of `methods`.
-    pub all_idempotent: bool,
     /// The maximum number of replies, from one to a million; 1024 by default.
     pub capacity: u32,
     /// The maximum size of replies and keys in bytes, from 4 KiB to 1 TiB; 64 MiB by default.
@@ -115,8 +107,6 @@ pub struct CacheConfig {
     pub per_caller: bool,
     /// The headers that a reply depends on, with keys in lower case.
     pub vary: Vec<String>,
-    /// Whether identical concurrent calls are coalesced, so that only one runs at a time.
-    pub single_flight: bool,
 }
 
 impl CacheConfig {
@@ -141,8 +131,7 @@ impl CacheConfig {
 
     /// Whether the reply to this call is cached.
     fn is_cacheable(&self, call: &Inbound<'_>) -> bool {
-        call.is_idempotent()
-            && (self.all_idempotent || self.methods.iter().any(|name| name == call.method()))
+        self.methods.iter().any(|name| name == call.method())
     }
 
     fn size_limits(&self) -> LruSizeLimits {
@@ -158,12 +147,10 @@ impl Cache {
         let config = CacheConfig {
             ttl_ms: config_integer(ttl.as_millis()),
             methods: Vec::new(),
-            all_idempotent: false,
             capacity: DEFAULT_ENTRIES,
             max_bytes: DEFAULT_BYTES,
             per_caller: false,
             vary: Vec::new(),
-            single_flight: false,
         };
         Self::from_parts(config, Vec::new())
     }
@@ -185,12 +172,6 @@ impl Cache {
     #[must_use]
     pub fn method(self, name: impl Into<String>) -> Self {
         self.with(|config| config.methods.push(name.into()))
-    }
-
-    /// Caches the replies of all idempotent methods. Only for services without idempotent writes.
-    #[must_use]
-    pub fn all_idempotent(self) -> Self {
-        self.with(|config| config.all_idempotent = true)
     }
 
     /// Sets the maximum number of replies: from one to a million, 1024 by default.
@@ -239,16 +220,6 @@ impl Cache {
         let mut ignored_headers = self.0.ignored_headers.clone();
         ignored_headers.push(header.into());
         Self::from_parts(CacheConfig::clone(&self.0.settings.current()), ignored_headers)
-    }
-
-    /// Coalesces identical concurrent calls: one runs, and the others wait for its reply.
-    ///
-    /// If that reply cannot be cached, all calls that are waiting by then run concurrently instead
-    /// of one after the other. A method that calls itself with the same arguments deadlocks until
-    /// the deadline. If a method's calls read different headers, equal calls occasionally run twice.
-    #[must_use]
-    pub fn single_flight(self) -> Self {
-        self.with(|config| config.single_flight = true)
     }
 
     /// Returns a new cache with changed settings. Settings are changed only before the cache is in
@@ -344,28 +315,6 @@ impl Plugin for Cache {
             return Ok(());
         }
 
-        // While this call holds the guard in `flight`, identical calls wait for its reply.
-        let mut flight = None;
-        let mut awaited_key = None;
-        let rounds = if config.single_flight { MAX_FLIGHT_ROUNDS } else { 0 };
-        for _ in 0..rounds {
-            // If a flight with this key has just left no reply, run without waiting for another.
-            let key = inner.flight_key(&call, &parts);
-            let Some(key) = key.filter(|key| awaited_key.as_ref() != Some(key)) else { break };
-            match inner.begin_flight(&key) {
-                Ok(guard) => flight = Some(guard),
-                Err(other_flight) => other_flight.cancelled().await,
-            }
-
-            if inner.try_reply_from_cache(&mut call, &parts) {
-                return Ok(());
-            }
-            if flight.is_some() {
-                break;
-            }
-            awaited_key = Some(key);
-        }
-
         // A reply is not cached if `clear` ran during its call.
         let epoch = inner.state.lock().epoch;
         call.next().await?;
@@ -387,8 +336,6 @@ impl Plugin for Cache {
                 state.replies.insert(key, reply, now, size_limits);
             }
         }
-
-        drop(flight);
         Ok(())
     }
 }
@@ -397,7 +344,7 @@ impl Plugin for Cache {
 /// idempotent.
 fn check_methods(host: &Host, config: &CacheConfig) -> Result<()> {
     require_methods(host, &config.methods)?;
-    if config.methods.is_empty() && !config.all_idempotent {
+    if config.methods.is_empty() {
         return Err(Error::msg(
             "the cache has no methods to cache; list the read-only methods with `.method(..)`",
         ));

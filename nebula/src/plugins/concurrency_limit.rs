@@ -13,8 +13,8 @@ use crate::serve::plugin::{Around, Host, Plugin, Refusal, Updated};
 use crate::serve::settings::{Invalid, Schema};
 use crate::serve::supervisor::children::Children;
 
-/// The default retry delay for callers, since the duration of calls is unknown.
-const RETRY_AFTER_MS: u32 = 10;
+/// The retry delay for callers, since the duration of calls is unknown.
+const RETRY_AFTER: Duration = Duration::from_millis(10);
 
 /// Limits the number of concurrent calls, and sheds the excess as
 /// [`Overloaded`](crate::CallError::Overloaded).
@@ -45,18 +45,16 @@ pub struct ConcurrencyLimit {
 /// The section `[plugins.concurrency_limit]`.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 pub struct ConcurrencyLimitConfig {
-    /// The total limit across all methods, at least one; no limit by default.
-    pub limit: Option<u32>,
+    /// The total limit across all methods, at least one.
+    pub limit: u32,
     /// Additional per-method limits, each at least one.
     pub methods: BTreeMap<String, u32>,
-    /// The retry delay for rejected callers, in milliseconds; 10 by default.
-    pub retry_after_ms: u32,
 }
 
 impl ConcurrencyLimitConfig {
     fn check(&self) -> Result<(), Invalid> {
         let message = "must be at least 1";
-        if self.limit == Some(0) {
+        if self.limit == 0 {
             return Err(Invalid::new("limit", message));
         }
         match self.methods.iter().find(|(_, limit)| **limit == 0) {
@@ -79,18 +77,7 @@ struct RunningCallGuard<'p>(&'p ConcurrencyLimit, &'static str);
 impl ConcurrencyLimit {
     /// Allows this many concurrent calls across all methods. Must be at least one.
     pub fn new(calls: u32) -> Self {
-        Self::with_limit(Some(calls))
-    }
-
-    /// Creates the plugin without a total limit, so that only [per-method](Self::method) limits
-    /// apply.
-    pub fn by_method() -> Self {
-        Self::with_limit(None)
-    }
-
-    fn with_limit(limit: Option<u32>) -> Self {
-        let methods = BTreeMap::new();
-        let config = ConcurrencyLimitConfig { limit, methods, retry_after_ms: RETRY_AFTER_MS };
+        let config = ConcurrencyLimitConfig { limit: calls, methods: BTreeMap::new() };
         Self { settings: PluginSettings::new(config), running: Mutex::default() }
     }
 
@@ -108,13 +95,11 @@ impl ConcurrencyLimit {
         let config = self.settings.current();
         let mut running = self.running.lock();
         let method_count = running.by_method.get(method).copied().unwrap_or(0);
-        let is_full = |limit: Option<&u32>, running| limit.is_some_and(|limit| running >= *limit);
-        if is_full(config.limit.as_ref(), running.total)
-            || is_full(config.methods.get(method), method_count)
-        {
-            let retry_after = Duration::from_millis(config.retry_after_ms.into());
-            return Err(Refusal::Overloaded { retry_after });
+        let is_method_full = config.methods.get(method).is_some_and(|limit| method_count >= *limit);
+        if running.total >= config.limit || is_method_full {
+            return Err(Refusal::Overloaded { retry_after: RETRY_AFTER });
         }
+
         running.total += 1;
         running.by_method.insert(method, method_count + 1);
         Ok(RunningCallGuard(self, method))

@@ -13,7 +13,6 @@ use std::future::poll_fn;
 use std::pin::pin;
 use std::task::{self, Poll};
 
-use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use macula::identity::NodeId;
@@ -33,13 +32,13 @@ type BoxError = Box<dyn Error + Send + Sync>;
 ///
 /// The layer is applied once, and the resulting service is cloned for each call, as is usual with
 /// `tower`; state such as counters must therefore be shared between clones. The layer receives a
-/// [`TowerCall`] and returns a [`TowerReply`]. The call itself is not moved, its arguments keep
-/// their types, and nothing is encoded unless the layer requests it. The method runs at most once;
+/// [`TowerCall`] and returns a [`TowerReply`]. The call itself is not moved, and
+/// nothing is encoded. The method runs at most once;
 /// a layer that retries receives an error the second time. A layer that drops its inner future
 /// cancels the method.
 ///
 /// An error from the layer rejects the call. A [`Refusal`] is passed through, and any other error
-/// becomes [`Refusal::Failed`]. [`refuse_with`](Self::refuse_with) overrides this mapping.
+/// becomes [`Refusal::Failed`].
 ///
 /// Each call needs additional channels in both directions, so a custom plugin is cheaper if it
 /// covers your use case.
@@ -54,8 +53,6 @@ pub struct TowerPlugin<S> {
     name: Cow<'static, str>,
     /// In a mutex because services need not be `Sync`.
     service: Mutex<S>,
-    map_error: fn(BoxError) -> Refusal,
-    encodes_args: bool,
 }
 
 /// A call, as a layer receives it. A clone refers to the same call.
@@ -67,24 +64,18 @@ pub struct TowerCall {
     caller: Option<NodeId>,
     /// Tells a `Cache` whether the layer has read the caller.
     reads: Option<HeaderReads>,
-    args: Option<Bytes>,
     requests: mpsc::Sender<TowerReplySender>,
 }
 
 /// Sends the result of the call to the innermost service.
 type TowerReplySender = oneshot::Sender<Result<TowerReply, Refusal>>;
 
-/// The reply that a layer receives and returns.
+/// The outcome of a call, which a layer receives and returns. The reply itself stays in the call.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
-pub enum TowerReply {
-    /// The inner service's typed reply.
-    FromBelow {
-        /// Whether the reply is an application error.
-        is_error: bool,
-    },
-    /// A replacement reply, in its wire encoding.
-    Encoded(Bytes),
+pub struct TowerReply {
+    /// Whether the reply is an application error.
+    pub is_error: bool,
 }
 
 /// The innermost service, which continues the call.
@@ -103,22 +94,7 @@ where
         layer: impl Layer<TowerNext, Service = S>,
     ) -> Self {
         let service = Mutex::new(layer.layer(TowerNext));
-        Self { name: name.into(), service, map_error: into_refusal, encodes_args: false }
-    }
-
-    /// Also passes the [encoded arguments](TowerCall::args) to the layer. They are then encoded for
-    /// each call.
-    #[must_use]
-    pub fn with_args(mut self) -> Self {
-        self.encodes_args = true;
-        self
-    }
-
-    /// Maps the layer's errors to the `Refusal` that the caller receives.
-    #[must_use]
-    pub fn refuse_with(mut self, map_error: fn(BoxError) -> Refusal) -> Self {
-        self.map_error = map_error;
-        self
+        Self { name: name.into(), service }
     }
 }
 
@@ -142,11 +118,6 @@ impl TowerCall {
     pub fn caller(&self) -> Option<NodeId> {
         self.reads.iter().for_each(HeaderReads::record_caller);
         self.caller
-    }
-
-    /// The arguments in their wire encoding, if [`TowerPlugin::with_args`] is set.
-    pub fn args(&self) -> Option<&Bytes> {
-        self.args.as_ref()
     }
 }
 
@@ -197,7 +168,6 @@ where
             idempotent: call.is_idempotent(),
             caller: call.context().unrecorded_caller().map(|caller| caller.id),
             reads: call.context().unrecorded_extension().cloned(),
-            args: self.encodes_args.then(|| call.encoded_args()).flatten(),
             requests,
         };
         let mut service = self.service.lock().clone();
@@ -218,16 +188,10 @@ where
                 () = sender.closed() => continue,
                 inner_result = call.next() => inner_result,
             };
-            let inner_result =
-                inner_result.map(|()| TowerReply::FromBelow { is_error: call.is_error() });
+            let inner_result = inner_result.map(|()| TowerReply { is_error: call.is_error() });
             sender.send(inner_result).discard("the layer has its own result");
         };
-        match result.map_err(|error| (self.map_error)(error.into()))? {
-            TowerReply::FromBelow { .. } => Ok(()),
-            TowerReply::Encoded(reply) => {
-                call.answer_encoded(&reply).map_err(|error| Refusal::Failed(error.0))
-            }
-        }
+        result.map(drop).map_err(|error| into_refusal(error.into()))
     }
 }
 

@@ -15,8 +15,8 @@
 //! order in which their plugins were added. So a call that is rejected by a rate limit or a rule is
 //! never looked up in a cache, does not count towards the concurrency limit, and gets no span.
 //!
-//! Each plugin has a section in the configuration of its service, which may be changed while the
-//! service runs. Values set in code are the defaults:
+//! A plugin's settings are a section in the configuration of its service, which may be changed while
+//! the service runs. Values set in code are the defaults:
 //!
 //! ```
 //! # use std::time::Duration;
@@ -69,4 +69,4 @@ pub use layer::{TowerCall, TowerNext, TowerPlugin, TowerReply};
 pub use meter::Metrics;
 pub use rate_limit::{RateLimit, RateLimitConfig};
 pub use timeout::{Timeout, TimeoutConfig};
-pub use trace::{Tracing, TracingConfig, Verbosity};
+pub use trace::Tracing;

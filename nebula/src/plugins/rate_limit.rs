@@ -36,7 +36,6 @@ use crate::serve::supervisor::children::Children;
 /// ```
 #[derive(Debug)]
 pub struct RateLimit {
-    name: Cow<'static, str>,
     settings: PluginSettings<RateLimitConfig>,
     buckets: Mutex<KeyedTokenBuckets<NodeId>>,
 }
@@ -75,11 +74,7 @@ impl RateLimit {
     /// other values.
     pub fn per_second(calls: impl Into<f64>) -> Self {
         let config = RateLimitConfig { per_second: calls.into(), burst: None, per_caller: false };
-        Self {
-            name: "rate_limit".into(),
-            settings: PluginSettings::new(config),
-            buckets: Mutex::default(),
-        }
+        Self { settings: PluginSettings::new(config), buckets: Mutex::default() }
     }
 
     /// Sets the maximum burst after an idle period, from one to a million calls. The default is the
@@ -96,20 +91,12 @@ impl RateLimit {
         self.settings.change(|config| config.per_caller = true);
         self
     }
-
-    /// Overrides the plugin name `rate_limit`, so that a service can have two limits: one per
-    /// caller, and one overall.
-    #[must_use]
-    pub fn named(mut self, name: impl Into<Cow<'static, str>>) -> Self {
-        self.name = name.into();
-        self
-    }
 }
 
 #[macula_macros::plugin]
 impl Plugin for RateLimit {
     fn name(&self) -> Cow<'static, str> {
-        self.name.clone()
+        "rate_limit".into()
     }
 
     fn config(&self) -> Option<Schema> {

@@ -50,8 +50,8 @@ pub struct Timeout {
 /// The section `[plugins.timeout]`. Times are in milliseconds, from 1 ms to 24 hours.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 pub struct TimeoutConfig {
-    /// The limit for methods without a per-method limit; no limit by default.
-    pub limit_ms: Option<u64>,
+    /// The limit for methods without a per-method limit.
+    pub limit_ms: u64,
     /// Per-method limits, which override `limit_ms`.
     pub methods: BTreeMap<String, u64>,
 }
@@ -60,16 +60,15 @@ impl TimeoutConfig {
     fn check(&self) -> Result<(), Invalid> {
         let is_out_of_range = |limit: &u64| !(1..=MAX_TIMEOUT_MS).contains(limit);
         let key = match self.methods.iter().find(|(_, limit)| is_out_of_range(limit)) {
-            _ if self.limit_ms.as_ref().is_some_and(is_out_of_range) => "limit_ms".to_owned(),
+            _ if is_out_of_range(&self.limit_ms) => "limit_ms".to_owned(),
             Some((method, _)) => format!("methods.{method}"),
             None => return Ok(()),
         };
         Err(Invalid::new(key, "must be between 1 and 86400000 (24 hours)"))
     }
 
-    fn limit(&self, method: &str) -> Option<Duration> {
-        let limit = self.methods.get(method).copied().or(self.limit_ms)?;
-        Some(Duration::from_millis(limit))
+    fn limit(&self, method: &str) -> Duration {
+        Duration::from_millis(self.methods.get(method).copied().unwrap_or(self.limit_ms))
     }
 }
 
@@ -77,16 +76,8 @@ impl Timeout {
     /// Sets the limit for all methods without a per-method limit, in whole milliseconds from 1 ms
     /// to 24 hours.
     pub fn new(limit: Duration) -> Self {
-        Self::with_limit(Some(millis(limit)))
-    }
-
-    /// Sets no default limit; only methods configured with [`method`](Self::method) have a limit.
-    pub fn by_method() -> Self {
-        Self::with_limit(None)
-    }
-
-    fn with_limit(limit_ms: Option<u64>) -> Self {
-        Self { settings: PluginSettings::new(TimeoutConfig { limit_ms, methods: BTreeMap::new() }) }
+        let config = TimeoutConfig { limit_ms: millis(limit), methods: BTreeMap::new() };
+        Self { settings: PluginSettings::new(config) }
     }
 
     /// Sets the limit for the method with this wire name, overriding the general limit. The service
@@ -124,9 +115,7 @@ impl Plugin for Timeout {
     }
 
     async fn around(&self, mut call: Around<'_>) -> Result<(), Refusal> {
-        let Some(limit) = self.settings.current().limit(call.method()) else {
-            return call.next().await;
-        };
+        let limit = self.settings.current().limit(call.method());
         if call.is_keyed() && !call.has_streams() {
             call.insert_extension(MethodTimeLimit(limit));
             return call.next().await;

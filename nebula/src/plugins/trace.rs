@@ -2,16 +2,12 @@
 
 use std::borrow::Cow;
 
-use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use tracing::field::{Empty, debug, display};
 use tracing::{Instrument as _, Span};
 
-use super::common::{PluginSettings, outcome, reason};
-use crate::contract::error::Result;
-use crate::serve::plugin::{Around, Ended, Finished, Host, Inbound, Plugin, Refusal, Updated};
-use crate::serve::settings::Schema;
-use crate::serve::supervisor::children::Children;
+use super::common::{outcome, reason};
+use crate::serve::plugin::{Around, Ended, Finished, Inbound, Plugin, Refusal};
 
 /// Runs each call in a `tracing` span named `call`, with the target `nebula::call`. Everything that
 /// the method logs is inside the span, on any thread.
@@ -27,8 +23,8 @@ use crate::serve::supervisor::children::Children;
 /// | `error` | the reason, if a plugin rejected the call |
 ///
 /// Even without a plugin, a node emits a `debug` span for each call, which links the call to the
-/// caller's span ([`nebula.serve`](crate::guide::metrics)). This plugin applies to one service, has
-/// a level that can be changed at run time, and records more about the outcome: how long the call
+/// caller's span ([`nebula.serve`](crate::guide::metrics)). This plugin applies to one service,
+/// and records more about the outcome: how long the call
 /// ran, which plugin rejection ended it, and whether the reply is an application error. If both are
 /// enabled, this span is nested in `nebula.serve` and carries its ids.
 ///
@@ -36,102 +32,43 @@ use crate::serve::supervisor::children::Children;
 /// a plugin above this one, has no span. Each rejection also emits an event with the same target
 /// and level, without the fields `caller_id`, `trace_id`, `span_id` and `elapsed_us`.
 ///
-/// The default level is `info`. The configuration section, [`TracingConfig`], is
-/// `[plugins.tracing]`. If no subscriber is interested in that level, a call only costs the check.
+/// The level is `info`. If no subscriber is interested in it, a call only costs the check.
 ///
 /// ```
-/// use nebula::plugins::{Tracing, Verbosity};
-///
-/// let tracing = Tracing::new().level(Verbosity::Debug);
+/// let tracing = nebula::plugins::Tracing::new();
 /// # drop(tracing);
 /// ```
-#[derive(Debug)]
-pub struct Tracing {
-    settings: PluginSettings<TracingConfig>,
-}
-
-/// The section `[plugins.tracing]`.
-#[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
-pub struct TracingConfig {
-    /// The level of the spans; `info` by default.
-    pub level: Verbosity,
-}
-
-/// A `tracing` level, or off.
-#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Verbosity {
-    /// No spans.
-    Off,
-    /// `ERROR`
-    Error,
-    /// `WARN`
-    Warn,
-    /// `INFO`
-    Info,
-    /// `DEBUG`
-    Debug,
-    /// `TRACE`
-    Trace,
-}
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct Tracing;
 
 impl Tracing {
-    /// Creates spans at the level `info`.
+    /// Creates the plugin.
     pub fn new() -> Self {
-        Self { settings: PluginSettings::new(TracingConfig { level: Verbosity::Info }) }
+        Self
     }
-
-    /// Creates spans at this level.
-    #[must_use]
-    pub fn level(mut self, level: Verbosity) -> Self {
-        self.settings.change(|config| config.level = level);
-        self
-    }
-}
-
-impl Default for Tracing {
-    fn default() -> Self {
-        Self::new()
-    }
-}
-
-/// Expands to one call site for each level, since a call site of `tracing` has a constant level.
-macro_rules! at_level {
-    ($level:expr, $macro_name:ident!($($tokens:tt)*), $off:expr) => {
-        match $level {
-            Verbosity::Off => $off,
-            Verbosity::Error => tracing::$macro_name!(target: TARGET, tracing::Level::ERROR, $($tokens)*),
-            Verbosity::Warn => tracing::$macro_name!(target: TARGET, tracing::Level::WARN, $($tokens)*),
-            Verbosity::Info => tracing::$macro_name!(target: TARGET, tracing::Level::INFO, $($tokens)*),
-            Verbosity::Debug => tracing::$macro_name!(target: TARGET, tracing::Level::DEBUG, $($tokens)*),
-            Verbosity::Trace => tracing::$macro_name!(target: TARGET, tracing::Level::TRACE, $($tokens)*),
-        }
-    };
 }
 
 const TARGET: &str = "nebula::call";
 
 /// Creates the span of a call. Its parent is the current span, which is `nebula.serve` if that is
 /// enabled. Otherwise the span of a remote call has no parent.
-fn span(level: Verbosity, call: &Inbound<'_>) -> Span {
+fn span(call: &Inbound<'_>) -> Span {
     let service = call.service();
     let method = call.method();
     let caller = call.context().unrecorded_caller();
-    let span = at_level!(
-        level,
-        span!(
-            "call",
-            service,
-            method,
-            caller = Empty,
-            caller_id = Empty,
-            trace_id = Empty,
-            span_id = Empty,
-            outcome = Empty,
-            elapsed_us = Empty,
-            error = Empty
-        ),
-        Span::none()
+    let span = tracing::info_span!(
+        target: TARGET,
+        "call",
+        service,
+        method,
+        caller = Empty,
+        caller_id = Empty,
+        trace_id = Empty,
+        span_id = Empty,
+        outcome = Empty,
+        elapsed_us = Empty,
+        error = Empty
     );
 
     if span.is_disabled() {
@@ -183,22 +120,8 @@ impl Plugin for Tracing {
         "tracing".into()
     }
 
-    fn config(&self) -> Option<Schema> {
-        self.settings.schema(|_| Ok(()))
-    }
-
-    async fn start(&self, host: &Host) -> Result<Children> {
-        self.updated(host).await?;
-        Ok(Children::new())
-    }
-
-    async fn updated(&self, host: &Host) -> Result<Updated> {
-        self.settings.load(host, |_| Ok(()))
-    }
-
     async fn around(&self, mut call: Around<'_>) -> Result<(), Refusal> {
-        let level = self.settings.current().level;
-        let span = span(level, &call);
+        let span = span(&call);
         if span.is_disabled() {
             return call.next().await;
         }
@@ -217,13 +140,12 @@ impl Plugin for Tracing {
     fn after(&self, call: &mut Finished<'_>) {
         // Some rejected calls have no span.
         let Ended::Refused(refusal) = call.ended() else { return };
-        let level = self.settings.current().level;
         let service = call.service();
         let method = call.method();
         let caller = call.caller();
         let caller = caller.map(|node| &*node.name);
         let outcome = outcome(call.ended());
         let error = reason(refusal);
-        at_level!(level, event!(service, method, caller, outcome, error, "call rejected"), ());
+        tracing::info!(target: TARGET, service, method, caller, outcome, error, "call rejected");
     }
 }

@@ -51,8 +51,8 @@ impl Front for Desk {
     }
 }
 
-fn cache() -> Cache {
-    Cache::ttl(Duration::from_secs(60)).all_idempotent().single_flight()
+fn cache(method: &str) -> Cache {
+    Cache::ttl(Duration::from_secs(60)).method(method)
 }
 
 #[tokio::test(start_paused = true)]
@@ -169,9 +169,14 @@ async fn cached_reply_goes_only_to_callers_with_the_headers_that_it_depends_on()
     let mut cluster = Cluster::new(1);
     let ledger = Ledger::default();
     let db = cluster.node("db").start().await;
-    db.serve(Service::new(ledger.clone()).plugin(cache())).await.unwrap();
+    db.serve(Service::new(ledger.clone()).plugin(cache("header").method("all_headers")))
+        .await
+        .unwrap();
     let front = cluster.node("front").with(|node| node.inherit_header("tenant")).start().await;
-    front.serve(Service::new(Desk(AccountsClient::new(&front))).plugin(cache())).await.unwrap();
+    front
+        .serve(Service::new(Desk(AccountsClient::new(&front))).plugin(cache("ask")))
+        .await
+        .unwrap();
     cluster.settle().await;
 
     let accounts = AccountsClient::new(&front);

@@ -6,7 +6,8 @@ use futures_util::future::join_all;
 use nebula::keyed::{Key, LeaveReason};
 use nebula::plugin::{Host, Inbound, Plugin, Refusal};
 use nebula::plugins::{
-    Authorize, Cache, ConcurrencyLimit, Metrics, RateLimit, Timeout, TowerPlugin, Tracing,
+    Authorize, Cache, ConcurrencyLimit, Metrics, RateLimit, Rule, Timeout, TowerPlugin, Tracing,
+    Who,
 };
 use nebula::prelude::*;
 use nebula::testing::{Cluster, TestNode, ms};
@@ -20,8 +21,8 @@ type AddPlugin = fn(Service) -> Service;
 
 const PLUGINS: [(&str, AddPlugin); 9] = [
     ("none", |it| it),
-    ("Authorize", |it| it.plugin(Authorize::new().allow_others())),
-    ("Cache", |it| it.plugin(Cache::ttl(60 * SECOND).method("name").single_flight())),
+    ("Authorize", |it| it.plugin(Authorize::new().rule(Rule::allow(Who::Anyone)))),
+    ("Cache", |it| it.plugin(Cache::ttl(60 * SECOND).method("name"))),
     ("ConcurrencyLimit", |it| it.plugin(ConcurrencyLimit::new(100))),
     ("Metrics", |it| it.plugin(Metrics::new())),
     ("RateLimit", |it| it.plugin(RateLimit::per_second(1000))),

@@ -1,4 +1,4 @@
-//! The cached replies, their keys, and the calls in flight.
+//! The cached replies and their keys.
 //!
 //! A reply is stored under the values of the headers that its call has read, as with HTTP's `Vary`.
 //! A lookup cannot know what its call would read, so it tries each set of headers that the method
@@ -6,7 +6,6 @@
 //! `locale`, a lookup builds two keys.
 
 use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
 use std::sync::OnceLock;
 
 use bytes::Bytes;
@@ -14,7 +13,6 @@ use macula::rpc::Headers;
 use macula::rpc::admission::PRIORITY_HEADER;
 use nebula_util::fnv::{FNV_OFFSET, fnv1a};
 use nebula_util::sync::Mutex;
-use tokio_util::sync::CancellationToken;
 
 use super::CacheConfig;
 use crate::contract::context::header_reads::{HeaderReads, HeaderSet};
@@ -28,8 +26,7 @@ use crate::serve::plugin::Inbound;
 #[derive(Debug)]
 pub(super) struct ReplyCacheInner {
     pub(super) settings: PluginSettings<CacheConfig>,
-    /// The headers of `Cache::ignore`. They are not in [`CacheConfig`], because adding a field to
-    /// that public struct would be a breaking change.
+    /// The headers of `Cache::ignore`. They cannot be changed at run time.
     pub(super) ignored_headers: Vec<String>,
     pub(super) clock: ElapsedClock,
     /// The headers that the node's calls inherit, on which a nested call's reply may depend.
@@ -37,7 +34,7 @@ pub(super) struct ReplyCacheInner {
     pub(super) state: Mutex<ReplyCacheState>,
 }
 
-/// The cached replies and the calls in flight.
+/// The cached replies.
 #[derive(Debug, Default)]
 pub(super) struct ReplyCacheState {
     pub(super) replies: ExpiringLruCache,
@@ -45,9 +42,6 @@ pub(super) struct ReplyCacheState {
     pub(super) epoch: u64,
     /// The headers by which the replies of each method vary.
     variants: BTreeMap<String, Variants>,
-    /// With `single_flight`, the calls in flight, each with a token that is cancelled when the call
-    /// ends.
-    in_flight: BTreeMap<ReplyCacheKey, CancellationToken>,
 }
 
 /// The encoded method, caller, headers and arguments.
@@ -110,49 +104,6 @@ impl ReplyCacheInner {
         }
         parts.key(call, &read)
     }
-
-    /// The key by which calls are coalesced, before it is known which headers they will read. It
-    /// assumes the headers of the method's latest reply.
-    pub(super) fn flight_key(
-        &self,
-        call: &Inbound<'_>,
-        parts: &KeyParts<'_>,
-    ) -> Option<ReplyCacheKey> {
-        let state = self.state.lock();
-        let read = state.variants.get(call.method()).and_then(Variants::latest).cloned();
-        drop(state);
-        parts.key(call, &read.unwrap_or_default())
-    }
-
-    /// Registers this call as the in-flight call for the key. If another call is already in flight,
-    /// returns that call's token.
-    pub(super) fn begin_flight(
-        &self,
-        key: &ReplyCacheKey,
-    ) -> Result<SingleFlightGuard<'_>, CancellationToken> {
-        match self.state.lock().in_flight.entry(key.clone()) {
-            Entry::Occupied(entry) => Err(entry.get().clone()),
-            Entry::Vacant(entry) => {
-                entry.insert(CancellationToken::new());
-                Ok(SingleFlightGuard { inner: self, key: key.clone() })
-            }
-        }
-    }
-}
-
-/// A guard that makes other calls with the same key wait.
-pub(super) struct SingleFlightGuard<'c> {
-    inner: &'c ReplyCacheInner,
-    key: ReplyCacheKey,
-}
-
-impl Drop for SingleFlightGuard<'_> {
-    fn drop(&mut self) {
-        let finished = self.inner.state.lock().in_flight.remove(&self.key);
-        if let Some(finished) = finished {
-            finished.cancel();
-        }
-    }
 }
 
 /// What the key of a call's reply is made of.
@@ -210,26 +161,4 @@ impl KeyParts<'_> {
 /// The recorder that `Cache::before` has attached to a cacheable call.
 pub(super) fn header_reads<'c>(call: &'c Inbound<'_>) -> Option<&'c HeaderReads> {
     call.context().unrecorded_extension()
-}
-
-#[cfg(test)]
-mod tests {
-    use std::time::Duration;
-
-    use super::*;
-    use crate::plugins::Cache;
-
-    #[test]
-    fn single_flight_removes_its_entry_when_it_ends() {
-        let inner = Cache::ttl(Duration::from_secs(1)).0;
-        let keys = [ReplyCacheKey::from_static(b"one"), ReplyCacheKey::from_static(b"two")];
-        let [one, two] = keys.each_ref().map(|key| inner.begin_flight(key).ok().unwrap());
-        let ended = inner.begin_flight(&keys[0]).err().unwrap();
-        assert_eq!((inner.state.lock().in_flight.len(), ended.is_cancelled()), (2, false));
-        drop(one);
-        assert!(ended.is_cancelled());
-        assert!(inner.state.lock().in_flight.keys().eq([&two.key]));
-        drop((inner.begin_flight(&keys[0]), two));
-        assert!(inner.state.lock().in_flight.is_empty());
-    }
 }

@@ -19,8 +19,6 @@ const MAX_TRACKED_HEADERS: usize = 32;
 #[derive(Debug, Default)]
 pub(crate) struct Variants {
     sets: Vec<HeaderSet>,
-    /// The index of the set of the newest reply.
-    latest: usize,
     /// The hashes of each header's values since the last hit or repeated value.
     unique_values: BTreeMap<String, BTreeSet<u64>>,
     has_reported: bool,
@@ -32,21 +30,16 @@ impl Variants {
         &self.sets
     }
 
-    /// The best guess at the headers that the next call will read.
-    pub(crate) fn latest(&self) -> Option<&HeaderSet> {
-        self.sets.get(self.latest)
-    }
-
     /// Returns the set under which to store the reply of a call that has read these headers.
     pub(crate) fn learn(&mut self, read: &HeaderSet) -> &HeaderSet {
-        self.latest = self.sets.iter().position(|set| set == read).unwrap_or_else(|| {
+        let index = self.sets.iter().position(|set| set == read).unwrap_or_else(|| {
             if self.sets.len() < MAX_SETS {
                 self.sets.push(HeaderSet::default());
             }
             self.sets.len() - 1
         });
-        self.sets[self.latest].extend(read);
-        &self.sets[self.latest]
+        self.sets[index].extend(read);
+        &self.sets[index]
     }
 
     pub(crate) fn record_hit(&mut self) {

@@ -104,7 +104,7 @@ impl Inbound<'_> {
     }
 
     /// Whether there is a reply, from the method or from a plugin.
-    pub fn is_answered(&mut self) -> bool {
+    pub(super) fn is_answered(&mut self) -> bool {
         self.values.reply().is_some()
     }
 
@@ -142,7 +142,7 @@ impl Inbound<'_> {
     /// # Errors
     ///
     /// Returns the reason if the bytes do not decode as this method's reply type.
-    pub fn answer_encoded(&mut self, reply: &[u8]) -> Result<(), WrongType<String>> {
+    pub(crate) fn answer_encoded(&mut self, reply: &[u8]) -> Result<(), String> {
         let values = &mut *self.values;
         let bytes = Bytes::copy_from_slice(reply);
         // A postcard reply may begin with the same bytes as the tag, so postcard is also tried if
@@ -152,7 +152,7 @@ impl Inbound<'_> {
         {
             return Ok(());
         }
-        CallCodec::Postcard.read_reply(&bytes, values).map_err(WrongType)
+        CallCodec::Postcard.read_reply(&bytes, values)
     }
 }
 

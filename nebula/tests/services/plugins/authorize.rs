@@ -66,8 +66,10 @@ async fn authorize_rule_can_name_a_node_by_its_id() {
 
 #[tokio::test(start_paused = true)]
 async fn authorize_rules_apply_to_the_local_node_if_configured() {
-    let authorize =
-        Authorize::new().judge_this_node().rule(Rule::deny(Who::name("server"))).allow_others();
+    let authorize = Authorize::new()
+        .judge_this_node()
+        .rule(Rule::deny(Who::name("server")))
+        .rule(Rule::allow(Who::Anyone));
     let both = Fixture::start(|service| service.plugin(authorize)).await;
     assert!(denied(&both.near).await.message().ends_with("rule 1, `deny @server`"));
     assert_eq!(both.far.add(1.0, 2.0).await.unwrap(), 3.0);
@@ -75,8 +77,10 @@ async fn authorize_rules_apply_to_the_local_node_if_configured() {
 
 #[tokio::test(start_paused = true)]
 async fn invalid_authorize_rule_is_rejected_and_changes_nothing() {
-    let both =
-        Fixture::start(|service| service.plugin(Authorize::new().allow_name("caller"))).await;
+    let both = Fixture::start(|service| {
+        service.plugin(Authorize::new().rule(Rule::allow(Who::name("caller"))))
+    })
+    .await;
     for (rules, why) in [
         ("['allow web']", "invalid rule `allow web`: the caller must be `*`"),
         ("['allow *: ad']", "unknown method `ad` in `Sums`"),

@@ -1,16 +1,14 @@
 //! Tests the `Cache` plugin.
 
-use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use nebula::Service;
 use nebula::plugins::{Cache, CacheConfig};
 use nebula::prelude::*;
 
-use crate::services::fixture::{Site, SumsClient, until};
+use crate::services::fixture::{Site, SumsClient};
 use crate::services::plugins::local_and_remote::{Fixture, refused};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -139,11 +137,11 @@ async fn invalid_cache_configuration_is_rejected() {
         let refused = refused(|service| service.plugin(cache)).await;
         assert!(refused.contains(why), "{refused}");
     }
-    let both = Fixture::start(|service| service.plugin(ttl().all_idempotent())).await;
+    let both = Fixture::start(|service| service.plugin(ttl().method("add"))).await;
     let refused = both.service.reconfigure("plugins.cache.methods = ['divide']").await;
     assert!(refused.unwrap_err().to_string().contains("is not idempotent"));
     let config = both.service.plugin_config::<CacheConfig>("cache").unwrap();
-    assert!(config.methods.is_empty());
+    assert_eq!(config.methods, ["add"]);
     both.far.divide(1.0, 2.0).await.unwrap();
     both.far.add(1.0, 2.0).await.unwrap();
     both.far.add(1.0, 2.0).await.unwrap();
@@ -165,37 +163,6 @@ impl Slow for Count {
         let count = self.0.fetch_add(1, SeqCst);
         tokio::time::sleep(SECOND).await;
         if count < failures { Err(count) } else { Ok(count) }
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn single_flight_runs_equal_concurrent_calls_once_unless_the_first_fails() {
-    let mut site = Site::new();
-    let (server, caller) = (site.node("server").await, site.node("caller").await);
-    let cache = Cache::ttl(60 * SECOND).method("slow").single_flight();
-    let (count, handle) = (Count::default(), cache.clone());
-    server.serve(Service::new(count.clone()).plugin(cache)).await.unwrap();
-    let far = SlowClient::new(&caller);
-    until("the service is discovered", || !far.slow(0).available_nodes().is_empty()).await;
-    for client in [SlowClient::new(&server), far] {
-        count.0.store(0, SeqCst);
-        let replies = join_all((0..5).map(|_| client.slow(0).into_future())).await;
-        assert!(replies.iter().all(|reply| *reply == Ok(0)), "{replies:?}");
-        // A failed or dropped call is not cached, so each waiting call then runs the method.
-        handle.clear();
-        count.0.store(0, SeqCst);
-        let dropped = tokio::time::timeout(SECOND / 2, client.slow(2).into_future()).await;
-        assert!(dropped.is_err());
-        let began = tokio::time::Instant::now();
-        let replies = join_all((0..4).map(|_| client.slow(2).into_future())).await;
-        let failed = replies.iter().filter(|reply| matches!(reply, Err(CallError::App(1))));
-        assert_eq!(failed.count(), 1, "{replies:?}");
-        let mut told: Vec<_> = replies.into_iter().filter_map(Result::ok).collect();
-        told.sort_unstable();
-        assert_eq!(told, [2, 3, 4]);
-        assert!(began.elapsed() < 3 * SECOND, "no call waits for more than one other call");
-        assert_matches!(client.slow(2).await, Ok(2..=4), "the reply is cached");
-        handle.clear();
     }
 }
 

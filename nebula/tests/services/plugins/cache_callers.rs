@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
 use std::time::Duration;
 
 use nebula::plugin::{Inbound, Plugin, Refusal};
-use nebula::plugins::{Authorize, Cache, Tracing};
+use nebula::plugins::{Authorize, Cache, Rule, Tracing, Who};
 use nebula::prelude::*;
 use nebula::testing::Cluster;
 use nebula::{Priority, Service};
@@ -108,7 +108,11 @@ async fn callers_share_a_reply_only_if_the_method_cannot_tell_them_apart() {
     // The built-in plugins read the caller too, but cannot change the reply.
     let store = store
         .plugin(Tracing::new())
-        .plugin(Authorize::new().allow_name("acme").allow_name("globex"))
+        .plugin(
+            Authorize::new()
+                .rule(Rule::allow(Who::name("acme")))
+                .rule(Rule::allow(Who::name("globex"))),
+        )
         .plugin(Login);
     let server = cluster.node("acme").start().await;
     server.serve(store).await.unwrap();

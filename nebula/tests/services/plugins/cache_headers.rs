@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use nebula::Service;
 use nebula::plugin::{Inbound, Plugin, Refusal};
 use nebula::plugins::Cache;
@@ -137,15 +136,6 @@ async fn tenants_stay_apart_with_many_different_sets_of_headers() {
             assert!(flag >= 7 || queries <= 2, "{flag}: {queries}");
         }
     }
-}
-
-#[tokio::test(start_paused = true)]
-async fn single_flight_coalesces_the_calls_of_each_tenant() {
-    let shop = Shop::start(Cache::single_flight).await;
-    shop.call("a", &[]).await;
-    shop.queries.store(0, SeqCst);
-    join_all(["a", "b", "c"].repeat(5).into_iter().map(|it| shop.call(it, &["tenant"]))).await;
-    assert_eq!(shop.queries.load(SeqCst), 3);
 }
 
 #[tokio::test(start_paused = true)]

@@ -52,7 +52,7 @@ async fn calls_over_the_concurrency_limit_are_rejected() {
 
 #[tokio::test(start_paused = true)]
 async fn method_can_have_its_own_concurrency_limit() {
-    let limit = ConcurrencyLimit::by_method().method("wait", 1);
+    let limit = ConcurrencyLimit::new(100).method("wait", 1);
     let both = Fixture::start(|service| service.plugin(limit)).await;
     for client in both.each() {
         let call = begin(client).await;

@@ -8,7 +8,7 @@ use metrics::{
     Counter, CounterFn, Gauge, GaugeFn, Histogram, HistogramFn, Key, KeyName, Metadata, Recorder,
     SharedString, Unit,
 };
-use nebula::plugins::{Authorize, Metrics};
+use nebula::plugins::{Authorize, Metrics, Rule, Who};
 
 use crate::services::plugins::local_and_remote::Fixture;
 
@@ -95,7 +95,7 @@ impl Recorder for RecordedValues {
 async fn metrics_plugin_counts_calls_by_method_and_outcome() {
     let recorded = RecordedValues::default();
     let _guard = metrics::set_default_local_recorder(&recorded);
-    let rules = Authorize::new().allow_others();
+    let rules = Authorize::new().rule(Rule::allow(Who::Anyone));
     let both = Fixture::start(|service| service.plugin(rules).plugin(Metrics::new())).await;
     // The metrics of the node itself are recorded as well.
     let series = || {
@@ -124,7 +124,7 @@ async fn metrics_plugin_counts_calls_by_method_and_outcome() {
         assert!((seconds - 3.0 * times).abs() < 0.1, "{seconds}");
     }
     // A call that another plugin rejects is counted, too.
-    both.service.reconfigure("plugins.access.others = 'deny'").await.unwrap();
+    both.service.reconfigure("plugins.access.rules = []").await.unwrap();
     both.far.add(1.0, 2.0).await.unwrap_err();
     assert_eq!(recorded.get("nebula_calls_total Sums add denied"), 1.0);
     assert_eq!(series(), 5 * 11, "no series was registered later");

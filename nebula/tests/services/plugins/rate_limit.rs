@@ -38,8 +38,7 @@ async fn rate_limit_is_shared_by_all_callers_unless_configured_per_caller() {
     retry_after(both.far.add(1.0, 2.0).await);
 
     let each = RateLimit::per_second(1).per_caller();
-    let all = RateLimit::per_second(1).burst(3).named("all");
-    let both = Fixture::start(|service| service.plugin(each).plugin(all)).await;
+    let both = Fixture::start(|service| service.plugin(each)).await;
     for client in both.each() {
         client.add(1.0, 2.0).await.unwrap();
         retry_after(client.add(1.0, 2.0).await);

@@ -39,7 +39,7 @@ async fn timeout_plugin_stops_a_method_at_its_time_limit() {
 
 #[tokio::test(start_paused = true)]
 async fn time_limit_of_a_single_method_can_be_set_and_reconfigured() {
-    let timeout = Timeout::by_method().method("wait", 2 * SECOND);
+    let timeout = Timeout::new(60 * SECOND).method("wait", 2 * SECOND);
     let both = Fixture::start(|service| service.plugin(timeout)).await;
     for client in both.each() {
         let took = async || {
@@ -56,6 +56,7 @@ async fn time_limit_of_a_single_method_can_be_set_and_reconfigured() {
         let refused = both.service.reconfigure(format!("plugins.timeout.{change}")).await;
         assert!(refused.unwrap_err().to_string().contains("must be between 1 and 86400000"));
     }
-    let unknown = refused(|service| service.plugin(Timeout::by_method().method("w", SECOND))).await;
+    let unknown =
+        refused(|service| service.plugin(Timeout::new(60 * SECOND).method("w", SECOND))).await;
     assert!(unknown.contains("unknown method `w`"), "{unknown}");
 }

@@ -23,7 +23,12 @@ const SECOND: Duration = Duration::from_secs(1);
 /// The error type of a layer, as in `tower`.
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
-/// A layer that counts in-flight calls, and alters calls with certain arguments.
+/// The values of [`Odd::count`] at which the layer alters a call of `add`.
+const FAIL: u32 = 7;
+const SHED: u32 = 8;
+const REPEAT: u32 = 9;
+
+/// A layer that counts in-flight calls, and alters some calls.
 #[derive(Clone)]
 struct Odd<S> {
     inner: S,
@@ -48,24 +53,16 @@ where
         assert!(call.caller().is_some());
         let (mut inner, count) = (self.inner.clone(), Arc::clone(&self.count));
         async move {
-            // The arguments are two numbers of eight bytes each.
-            let left = call.args().and_then(|args| args.first_chunk()).copied();
-            match (call.method(), left.map(f64::from_le_bytes)) {
-                ("add", Some(7.0)) => return Err("no sevens".into()),
-                ("add", Some(8.0)) => {
+            match (call.method(), count.load(SeqCst)) {
+                ("add", FAIL) => return Err("no sums".into()),
+                ("add", SHED) => {
                     return Err(Refusal::Overloaded { retry_after: SECOND }.into());
                 }
-                ("add", Some(9.0)) => {
-                    return Ok(TowerReply::Encoded(99.0_f64.to_le_bytes().to_vec().into()));
-                }
-                ("add", Some(10.0)) => {
+                ("add", REPEAT) => {
                     // The layer calls the inner service twice, the first time from a separate task.
                     let again = call.clone();
                     let once = inner.call(call);
-                    assert_eq!(
-                        tokio::spawn(once).await??,
-                        TowerReply::FromBelow { is_error: false }
-                    );
+                    assert!(!tokio::spawn(once).await??.is_error);
                     return Ok(inner.call(again).await?);
                 }
                 ("wait", _) => {
@@ -79,7 +76,7 @@ where
             count.fetch_add(1, SeqCst);
             let reply = inner.call(call).await;
             count.fetch_sub(1, SeqCst);
-            if let Ok(TowerReply::FromBelow { is_error: true }) = reply {
+            if let Ok(TowerReply { is_error: true, .. }) = reply {
                 count.store(1000, SeqCst);
             }
             Ok(reply?)
@@ -93,9 +90,9 @@ fn layer(count: Arc<AtomicU32>) -> impl Layer<TowerNext, Service = Odd<TowerNext
 }
 
 #[tokio::test(start_paused = true)]
-async fn tower_layer_can_observe_answer_reject_and_time_out_calls() {
+async fn tower_layer_can_observe_reject_and_time_out_calls() {
     let count = Arc::new(AtomicU32::new(0));
-    let plugin = TowerPlugin::new("odd", layer(Arc::clone(&count))).with_args();
+    let plugin = TowerPlugin::new("odd", layer(Arc::clone(&count)));
     let both = Fixture::start(|service| service.plugin(plugin)).await;
     for client in both.each() {
         count.store(0, SeqCst);
@@ -106,15 +103,17 @@ async fn tower_layer_can_observe_answer_reject_and_time_out_calls() {
         assert_eq!(count.load(SeqCst), 1000, "the layer saw the error");
         both.notes.take();
 
-        let refused = client.add(7.0, 0.0).await.unwrap_err();
+        count.store(FAIL, SeqCst);
+        let refused = client.add(1.0, 2.0).await.unwrap_err();
         assert_eq!(refused.executed(), Executed::No);
-        assert!(format!("{refused:#}").contains("no sevens"), "{refused:#}");
-        let busy = client.add(8.0, 0.0).await.unwrap_err();
+        assert!(format!("{refused:#}").contains("no sums"), "{refused:#}");
+        count.store(SHED, SeqCst);
+        let busy = client.add(1.0, 2.0).await.unwrap_err();
         assert_matches!(busy, CallError::Overloaded { .. });
-        assert_eq!(client.add(9.0, 0.0).await.unwrap(), 99.0);
         assert!(both.notes.take().is_empty(), "nothing ran");
 
-        let twice = client.add(10.0, 0.0).await.unwrap_err();
+        count.store(REPEAT, SeqCst);
+        let twice = client.add(1.0, 2.0).await.unwrap_err();
         assert!(format!("{twice:#}").contains("called `next` twice for one call"), "{twice:#}");
         assert_eq!(both.notes.take(), ["add"]);
 
@@ -122,18 +121,6 @@ async fn tower_layer_can_observe_answer_reject_and_time_out_calls() {
         let late = client.wait().timeout(10 * SECOND).await.unwrap_err();
         assert_eq!((began.elapsed().as_secs(), late.executed()), (2, Executed::Yes), "{late:?}");
         assert_matches!(client.fail().await, Err(CallError::Panicked { .. }));
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn errors_of_a_tower_layer_are_converted_by_refuse_with() {
-    let plugin = TowerPlugin::new("odd", layer(Arc::default()))
-        .with_args()
-        .refuse_with(|error| Refusal::denied(error.to_string()));
-    let both = Fixture::start(|service| service.plugin(plugin)).await;
-    for client in both.each() {
-        let refused = client.add(7.0, 0.0).await.unwrap_err();
-        assert_eq!(refused.denial().unwrap().message(), "no sevens");
     }
 }
 

@@ -182,7 +182,7 @@ async fn tracing_plugin_records_the_trace_id_and_span_id_of_the_caller() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn tracing_plugin_reports_rejections_as_events_at_a_configurable_level() {
+async fn tracing_plugin_reports_rejections_as_events() {
     test_support::isolate!();
     let recorded = RecordedFields::default();
     let _guard = recorded.listen();
@@ -192,13 +192,4 @@ async fn tracing_plugin_reports_rejections_as_events_at_a_configurable_level() {
     let [event] = &recorded.take()[..] else { panic!("expected one event") };
     assert_eq!((event.get("outcome"), event.get("error")), ("denied", "forbidden"));
     assert!(event.get("caller").starts_with("caller"), "{}", event.get("caller"));
-    both.service.reconfigure("plugins.tracing.level = 'debug'").await.unwrap();
-    both.near.add(1.0, 2.0).await.unwrap();
-    assert_eq!(recorded.take()[0].level, Some(Level::DEBUG));
-    both.service.reconfigure("plugins.tracing.level = 'off'").await.unwrap();
-    both.near.add(1.0, 2.0).await.unwrap();
-    both.far.add(1.0, 2.0).await.unwrap_err();
-    assert!(recorded.take().is_empty());
-    let refused = both.service.reconfigure("plugins.tracing.level = 'loud'").await.unwrap_err();
-    assert!(refused.to_string().contains("off"), "{refused}");
 }

@@ -67,7 +67,7 @@ pub(super) const NOT_DRAWN: &[(&str, &str)] = &[
         "beyond the limit, requests or nodes are rejected by design, and below it nothing changes",
     ),
     (
-        "Cache::* ConcurrencyLimit::* RateLimit::* Timeout::* TowerPlugin::* Plugin::before \
+        "Cache::* ConcurrencyLimit::* RateLimit::* Timeout::* Plugin::before \
          Plugin::around NodeBuilder::intercept",
         "such a plugin answers or rejects calls by design, so the contract is that of the plugin",
     ),
@@ -132,7 +132,7 @@ pub(super) const UNRELATED: &[(&str, &str)] = &[
     ),
     ("NodeBuilder::random_seed NodeBuilder::encode_local_calls", "aids for tests"),
     (
-        "Service::class Service::metadata Plugin::name Plugin::status_changed Tracing::* \
+        "Service::class Service::metadata Plugin::name Plugin::status_changed \
          ServiceHandle::readiness Call::reply",
         "reports and descriptions",
     ),

@@ -49,7 +49,7 @@ async fn completes<T>(
 }
 
 fn limit_ms(service: &ServiceHandle) -> Option<u64> {
-    service.plugin_config::<nebula::plugins::TimeoutConfig>("timeout")?.limit_ms
+    Some(service.plugin_config::<nebula::plugins::TimeoutConfig>("timeout")?.limit_ms)
 }
 
 pub(super) fn rows() -> Vec<Case> {

@@ -142,7 +142,7 @@ pub(super) fn rows() -> Vec<Case> {
             Ok(service.stop().await?)
         }),
         row("Cache::ttl CacheConfig::ttl_ms", ["`plugins.cache.ttl_ms`"; 2], async |w, x| {
-            run_service(w, store().plugin(Cache::ttl(x.time()).all_idempotent())).await
+            run_service(w, store().plugin(Cache::ttl(x.time()).method("work"))).await
         }),
         row("Cache::capacity CacheConfig::capacity", ["between 1 and"; 2], async |w, x| {
             run_service(w, store().plugin(Cache::ttl(MINUTE).capacity(x.u32()))).await
@@ -156,11 +156,7 @@ pub(super) fn rows() -> Vec<Case> {
             async |w, x| run_service(w, store().plugin(ConcurrencyLimit::new(x.u32()))).await,
         ),
         row("ConcurrencyLimit::method", ["methods.work", WORKS], async |w, x| {
-            run_service(w, store().plugin(ConcurrencyLimit::by_method().method("work", x.u32())))
-                .await
-        }),
-        row("ConcurrencyLimitConfig::retry_after_ms", [WORKS; 2], async |w, x| {
-            configure(w, ConcurrencyLimit::new(1), "retry_after_ms", x.u32().into()).await
+            run_service(w, store().plugin(ConcurrencyLimit::new(100).method("work", x.u32()))).await
         }),
         row(
             "RateLimit::per_second RateLimitConfig::per_second",
@@ -174,10 +170,10 @@ pub(super) fn rows() -> Vec<Case> {
             run_service(w, store().plugin(Timeout::new(x.time()))).await
         }),
         row("Timeout::method", ["methods.work"; 2], async |w, x| {
-            run_service(w, store().plugin(Timeout::by_method().method("work", x.time()))).await
+            run_service(w, store().plugin(Timeout::new(MINUTE).method("work", x.time()))).await
         }),
         row("TimeoutConfig::limit_ms", ["limit_ms"; 2], async |w, x| {
-            configure(w, Timeout::by_method(), "limit_ms", x.pick(0, i64::MAX)).await
+            configure(w, Timeout::new(MINUTE), "limit_ms", x.pick(0, i64::MAX)).await
         }),
     ]
 }
