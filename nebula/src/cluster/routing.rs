@@ -108,15 +108,6 @@ impl Share {
         Self::checked(ShareGroup::Nodes(selector.into_selector()), fraction)
     }
 
-    /// A `fraction` from 0 to 1 for the nodes whose service has a matching version.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the fraction is out of range or NaN.
-    pub fn of_version(version: VersionRequirement, fraction: f64) -> Result<Self, ShareError> {
-        Self::checked(ShareGroup::Version(version), fraction)
-    }
-
     fn checked(group: ShareGroup, fraction: f64) -> Result<Self, ShareError> {
         if (0.0..=1.0).contains(&fraction) {
             Ok(Self { group, fraction })

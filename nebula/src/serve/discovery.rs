@@ -38,8 +38,6 @@ pub struct ServiceInstance {
     pub node_name: String,
     /// The service's version; empty if it has none.
     pub version: String,
-    /// The class of the service; empty if it has none.
-    pub class: String,
     /// The service's methods, in contract order.
     pub methods: Vec<InstanceMethod>,
     /// When the instance started, by its node's clock, in whole milliseconds.
@@ -94,7 +92,6 @@ impl ServiceInstance {
             node: record.node,
             node_name: record.name.clone(),
             version: service.version.clone(),
-            class: service.class.clone(),
             methods: methods.collect(),
             started: system_time(service.started),
             metadata: pairs.map(|(key, value)| (key.to_owned(), value.to_owned())).collect(),
@@ -103,7 +100,7 @@ impl ServiceInstance {
         }
     }
 
-    /// Creates a local instance from a contract, without version, class, metadata or status.
+    /// Creates a local instance from a contract, without version, metadata or status.
     /// `started` is in milliseconds since the Unix epoch.
     pub(crate) fn from_contract(
         info: &ServiceInfo,
@@ -121,7 +118,6 @@ impl ServiceInstance {
             node,
             node_name: node_name.to_owned(),
             version: String::new(),
-            class: String::new(),
             methods: methods.collect(),
             started: system_time(started),
             metadata: BTreeMap::new(),

@@ -37,13 +37,6 @@ impl<'a> Links<'a> {
         self.each(|faults| faults.loss(share))
     }
 
-    /// Drops this share in bursts of `length` datagrams on average ([`Faults::burst_loss`]).
-    #[track_caller]
-    pub fn burst_loss(self, share: f64, length: f64) -> Self {
-        let share = checked_share(share);
-        self.each(|faults| faults.burst_loss(share, length))
-    }
-
     /// Drops all datagrams for this share of the time, in outages of `length` on average
     /// ([`Faults::outages`]).
     #[track_caller]

@@ -59,7 +59,6 @@ pub struct Service {
     contract: TypeId,
     name: Option<String>,
     pub(super) version: Option<String>,
-    pub(super) class: String,
     pub(super) metadata: BTreeMap<String, String>,
     pub(super) plugins: Vec<Arc<dyn ErasedPlugin>>,
     pub(super) config: Option<Schema>,
@@ -165,7 +164,6 @@ impl Service {
             contract,
             name: None,
             version: None,
-            class: String::new(),
             metadata: BTreeMap::new(),
             plugins: Vec::new(),
             config: None,
@@ -230,12 +228,6 @@ impl Service {
     /// logged.
     pub fn version(mut self, version: impl Into<String>) -> Self {
         self.version = Some(version.into());
-        self
-    }
-
-    /// Sets the class, a human-readable description of at most 64 bytes.
-    pub fn class(mut self, class: impl Into<String>) -> Self {
-        self.class = class.into();
         self
     }
 

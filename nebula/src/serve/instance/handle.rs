@@ -82,7 +82,7 @@ impl ServiceHandle {
         &self.instance.name
     }
 
-    /// Returns the version, class, metadata, methods and state of the service. Never waits.
+    /// Returns the version, metadata, methods and state of the service. Never waits.
     pub fn info(&self) -> ServiceInstance {
         ServiceInstance { status: Some(self.status()), ..self.instance.instance_info.clone() }
     }

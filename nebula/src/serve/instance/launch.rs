@@ -102,7 +102,7 @@ impl Service {
             }
         };
 
-        let ServiceInstance { version, class, metadata, started, .. } = &instance.instance_info;
+        let ServiceInstance { version, metadata, started, .. } = &instance.instance_info;
         warn_of_unusual_version(&name, version);
         core.set_version(version);
 
@@ -117,7 +117,6 @@ impl Service {
             if info.is_global() {
                 let options = ExportOptions {
                     version,
-                    class,
                     metadata,
                     started: unix_millis(*started),
                     advertised: false,
@@ -233,11 +232,10 @@ impl Service {
             self.version.as_deref().or(info.version_text()).unwrap_or_default().to_owned();
         let defaults =
             ServiceInstance::from_contract(info, node.mesh.id(), node.mesh.name(), started);
-        let class = self.class.clone();
         let metadata = self.metadata.clone();
         Arc::new(Instance {
             name: Arc::clone(&name),
-            instance_info: ServiceInstance { version, class, metadata, ..defaults },
+            instance_info: ServiceInstance { version, metadata, ..defaults },
             node: Arc::downgrade(node),
             global: info.is_global(),
             slot: node.slots.slot(&name),

@@ -60,7 +60,6 @@ pub(crate) struct ExportedService {
 /// The properties of an exported service that are not part of its contract.
 pub(crate) struct ExportOptions<'a> {
     pub(crate) version: &'a str,
-    pub(crate) class: &'a str,
     pub(crate) metadata: &'a BTreeMap<String, String>,
     /// The start time in milliseconds since the Unix epoch. Zero means the time at which the mesh
     /// registers the service.
@@ -79,7 +78,6 @@ impl ExportOptions<'static> {
         let version = info.version_text().unwrap_or_default();
         Self {
             version,
-            class: "",
             metadata: &NO_METADATA,
             started: 0,
             advertised: true,
@@ -123,11 +121,11 @@ pub(crate) fn export(
             .map(|count| if info.is_served_by_leaves() { ReplicaCount::default() } else { count }),
     };
 
-    let ExportOptions { version, class, metadata, started, advertised, .. } = options;
+    let ExportOptions { version, metadata, started, advertised, .. } = options;
     let mut service = rpc::Service::new(info.service_name(), methods, Arc::new(handler));
     service.metadata.clone_from(metadata);
     add_module(&mut service.metadata, info);
-    service.version(version).class(class).started(started).advertised(advertised)
+    service.version(version).started(started).advertised(advertised)
 }
 
 impl ExportedService {

@@ -92,19 +92,14 @@ async fn instance_has_the_same_metadata_on_all_nodes() {
     let web = cluster.node("web").start().await;
     let before = SystemTime::now();
     let service = db
-        .serve(
-            Service::new(Store::new("db"))
-                .version("1.4.0")
-                .class("storage")
-                .metadata("zone", "eu-1"),
-        )
+        .serve(Service::new(Store::new("db")).version("1.4.0").metadata("zone", "eu-1"))
         .await
         .unwrap();
     cluster.settle().await;
     let there = web.cluster().instances("Users").remove(0);
     assert_eq!((there.service.as_str(), there.node), ("Users", db.id()));
     assert_eq!((there.node_name.as_str(), there.local), ("db@h1", false));
-    assert_eq!((there.version.as_str(), there.class.as_str()), ("1.4.0", "storage"));
+    assert_eq!(there.version, "1.4.0");
     assert_eq!(there.metadata, [("zone".to_owned(), "eu-1".to_owned())].into());
     assert_eq!((there.running(), there.status.is_none()), (ServiceState::Running, true));
     assert!(there.started <= SystemTime::now() && there.started + SECOND >= before);
@@ -143,7 +138,7 @@ async fn instance_without_metadata_has_defaults() {
     cluster.settle().await;
     let there = web.cluster().instances("Users").remove(0);
     assert_eq!(there.version, "1.0.0", "the default is the contract's version");
-    assert!(there.class.is_empty() && there.metadata.is_empty());
+    assert!(there.metadata.is_empty());
     let here = db.service("Users").unwrap().info();
     assert_eq!(as_announced(here), there);
     let diary = db.service("Diary").unwrap().info();

@@ -132,7 +132,7 @@ pub(super) const UNRELATED: &[(&str, &str)] = &[
     ),
     ("NodeBuilder::random_seed NodeBuilder::encode_local_calls", "aids for tests"),
     (
-        "Service::class Service::metadata Plugin::name Plugin::status_changed \
+        "Service::metadata Plugin::name Plugin::status_changed \
          ServiceHandle::readiness Call::reply",
         "reports and descriptions",
     ),

@@ -134,9 +134,7 @@ pub(super) fn rows() -> Vec<Case> {
             let _ = w.shop.work(1).agreed(at_least(x.size())).await;
             Ok(w.shop.work(1).quorum(at_least(x.size())).await.map(drop)?)
         }),
-        row("Share::new Share::of_version", [WORKS, "share"], async |w, x| {
-            let by_version = Share::of_version("1".parse()?, x.f64());
-            assert_eq!(by_version.is_ok(), x == Extreme::Zero);
+        row("Share::new", [WORKS, "share"], async |w, x| {
             let share = Share::new(node("db"), x.f64())?;
             Ok(w.shop.with(|options| options.share(share)).work(1).await.map(drop)?)
         }),

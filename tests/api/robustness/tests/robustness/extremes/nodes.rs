@@ -282,7 +282,7 @@ pub(super) fn rows() -> Vec<Case> {
             survives_faults(w).await
         }),
         row(
-            "Faults::loss Links::loss Faults::burst_loss Links::burst_loss MemoryNetwork::loss \
+            "Faults::loss Links::loss Faults::burst_loss MemoryNetwork::loss \
              MemoryNetwork::link_loss",
             [WORKS; 2],
             async |w, x| {
@@ -295,7 +295,7 @@ pub(super) fn rows() -> Vec<Case> {
                 w.cluster
                     .everywhere()
                     .loss(x.probability())
-                    .burst_loss(x.probability(), x.probability());
+                    .each(|faults| faults.burst_loss(x.probability(), x.probability()));
                 survives_faults(w).await
             },
         ),
