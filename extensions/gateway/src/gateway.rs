@@ -100,7 +100,7 @@ impl Gateway {
     /// Once the response has begun, the client gets each event or `missed`, as a Rust subscriber
     /// does. If a queue overflows, the keys with the largest backlog lose their events first. A
     /// hidden node or a leaf cannot subscribe, and falls back to a lossy
-    /// [tap](nebula::nodes::ClusterHandle::watch_events).
+    /// [tap](nebula::extend::diagnostics::Diagnostics::watch_events).
     ///
     /// A new client is not told of retained events that were evicted, because a page that reloads
     /// after `missed` would never stop. It can also get an outdated retained event, if the update

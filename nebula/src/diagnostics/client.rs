@@ -16,9 +16,10 @@ use super::contract::NodeDiagnosticsClient;
 use super::service;
 use crate::call::client::route_view::RouteView;
 use crate::call::error::CallError;
+use crate::cluster::logic::conflict::{TopologyConflict, conflicts};
 use crate::cluster::{NodeInfo, Selector};
 use crate::node::Node;
-use crate::node::cluster::ClusterHandle;
+use crate::node::cluster::{ClusterHandle, Diagnostics};
 use crate::node::drain::{drain, resume};
 use crate::node::history::figures::PastFigures;
 use crate::node::history::{ClusterHistory, merge};
@@ -82,75 +83,6 @@ impl ClusterHandle<'_> {
         Err(error)
     }
 
-    /// Fetches a node's samples of slow, failed, running and recorded work. `name` selects the work
-    /// of one [name](crate::extend::diagnostics::WorkKind), and `trace_id` that of one trace, given as 32
-    /// lowercase hexadecimal digits.
-    ///
-    /// A node keeps 2,048 samples in memory, and shares them fairly among the names. Of each name,
-    /// it keeps the first eight failures in 5 s and then fewer and fewer, and likewise for errors
-    /// and slow units. A slow call outside any trace is noticed only if it spans the node's
-    /// once-per-second check, and a call that never awaits is not noticed as slow.
-    ///
-    /// This method is cancel safe.
-    ///
-    /// ```
-    /// # async fn example(node: &nebula::Node) -> nebula::Result<()> {
-    /// for sample in node.cluster().samples(node.id(), Some("Users.find"), None).await?.samples {
-    ///     println!("{} after {:?}: {}", sample.outcome, sample.duration, sample.error);
-    /// }
-    /// # Ok(())
-    /// # }
-    /// ```
-    ///
-    /// # Errors
-    ///
-    /// Returns the usual call errors. Under a policy, the caller must be an administrator.
-    pub async fn samples(
-        self,
-        node: NodeId,
-        name: Option<&str>,
-        trace_id: Option<&str>,
-    ) -> Result<WorkSamples, CallError> {
-        if node == self.0.id() {
-            return Ok(self.0.work().samples(name, trace_id));
-        }
-        let client = NodeDiagnosticsClient::new(self.0);
-        client.samples(name.map(Into::into), trace_id.map(Into::into)).to(node).no_wait().await
-    }
-
-    /// Asks the node `from` how it would route a call of a method now, with the selector `on` or
-    /// else the method's own. The policy is that of the method's attributes or of the node; the
-    /// options of individual clients are unknown.
-    ///
-    /// This method is cancel safe.
-    ///
-    /// ```no_run
-    /// # async fn example(node: &nebula::Node, web: nebula::nodes::NodeId) -> nebula::Result<()> {
-    /// for candidate in node.cluster().route_view(web, "Users", "find", None).await?.candidates {
-    ///     println!("{}: ejected: {}", candidate.name, candidate.is_ejected);
-    /// }
-    /// # Ok(())
-    /// # }
-    /// ```
-    ///
-    /// # Errors
-    ///
-    /// Returns the usual call errors.
-    pub async fn route_view(
-        self,
-        from: NodeId,
-        service: &str,
-        method: &str,
-        on: Option<&Selector>,
-    ) -> Result<RouteView, CallError> {
-        if from == self.0.id() {
-            return Ok(super::calls::route_view(self.0, service, method, on.cloned()));
-        }
-        let client = NodeDiagnosticsClient::new(self.0);
-        let on = on.map(Selector::to_string);
-        client.route_view(service.to_owned(), method.to_owned(), on).to(from).no_wait().await
-    }
-
     /// Returns which nodes joined, left or were lost in the last day, as seen by this node and up
     /// to three others. Nodes that do not reply within 5 s contribute nothing.
     ///
@@ -202,34 +134,6 @@ impl ClusterHandle<'_> {
                 None => return was_known,
             }
         }
-    }
-
-    /// Fetches a node's metrics for the last `span`, up to four hours: one value per
-    /// [step](PastFigures::STEP), oldest first. The last step is incomplete.
-    ///
-    /// This method is cancel safe.
-    ///
-    /// ```no_run
-    /// # use std::time::Duration;
-    /// # async fn example(node: &nebula::Node) -> nebula::Result<()> {
-    /// let hour = node.cluster().figures(node.id(), Duration::from_secs(3600)).await?;
-    /// let failing = hour.iter().filter(|step| step.failed_per_second > 0.0).count();
-    /// # Ok(())
-    /// # }
-    /// ```
-    ///
-    /// # Errors
-    ///
-    /// Returns the usual call errors.
-    pub async fn figures(
-        self,
-        node: NodeId,
-        span: Duration,
-    ) -> Result<Vec<PastFigures>, CallError> {
-        if node == self.0.id() {
-            return Ok(self.0.history().metrics.lock().last(span));
-        }
-        NodeDiagnosticsClient::new(self.0).figures(span).to(node).no_wait().await
     }
 
     /// Lists the busiest actors of a [keyed](crate::keyed) service on a node. `limit` limits their
@@ -319,6 +223,117 @@ impl ClusterHandle<'_> {
             return Ok(self.0.run_in_runtime(resume(self.0).boxed()).await);
         }
         NodeDiagnosticsClient::new(self.0).resume().to(node).no_wait().await
+    }
+}
+
+impl Diagnostics<'_> {
+    /// Fetches a node's samples of slow, failed, running and recorded work. `name` selects the work
+    /// of one [name](crate::extend::diagnostics::WorkKind), and `trace_id` that of one trace, given as 32
+    /// lowercase hexadecimal digits.
+    ///
+    /// A node keeps 2,048 samples in memory, and shares them fairly among the names. Of each name,
+    /// it keeps the first eight failures in 5 s and then fewer and fewer, and likewise for errors
+    /// and slow units. A slow call outside any trace is noticed only if it spans the node's
+    /// once-per-second check, and a call that never awaits is not noticed as slow.
+    ///
+    /// This method is cancel safe.
+    ///
+    /// ```
+    /// # use nebula::extend::NodeExt as _;
+    /// # async fn example(node: &nebula::Node) -> nebula::Result<()> {
+    /// for sample in node.diagnostics().samples(node.id(), Some("Users.find"), None).await?.samples {
+    ///     println!("{} after {:?}: {}", sample.outcome, sample.duration, sample.error);
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// Returns the usual call errors. Under a policy, the caller must be an administrator.
+    pub async fn samples(
+        self,
+        node: NodeId,
+        name: Option<&str>,
+        trace_id: Option<&str>,
+    ) -> Result<WorkSamples, CallError> {
+        if node == self.0.id() {
+            return Ok(self.0.work().samples(name, trace_id));
+        }
+        let client = NodeDiagnosticsClient::new(self.0);
+        client.samples(name.map(Into::into), trace_id.map(Into::into)).to(node).no_wait().await
+    }
+
+    /// Asks the node `from` how it would route a call of a method now, with the selector `on` or
+    /// else the method's own. The policy is that of the method's attributes or of the node; the
+    /// options of individual clients are unknown.
+    ///
+    /// This method is cancel safe.
+    ///
+    /// ```no_run
+    /// # use nebula::extend::NodeExt as _;
+    /// # async fn example(node: &nebula::Node, web: nebula::nodes::NodeId) -> nebula::Result<()> {
+    /// for candidate in node.diagnostics().route_view(web, "Users", "find", None).await?.candidates {
+    ///     println!("{}: ejected: {}", candidate.name, candidate.is_ejected);
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// Returns the usual call errors.
+    pub async fn route_view(
+        self,
+        from: NodeId,
+        service: &str,
+        method: &str,
+        on: Option<&Selector>,
+    ) -> Result<RouteView, CallError> {
+        if from == self.0.id() {
+            return Ok(super::calls::route_view(self.0, service, method, on.cloned()));
+        }
+        let client = NodeDiagnosticsClient::new(self.0);
+        let on = on.map(Selector::to_string);
+        client.route_view(service.to_owned(), method.to_owned(), on).to(from).no_wait().await
+    }
+
+    /// Fetches a node's metrics for the last `span`, up to four hours: one value per
+    /// [step](PastFigures::STEP), oldest first. The last step is incomplete.
+    ///
+    /// This method is cancel safe.
+    ///
+    /// ```no_run
+    /// # use nebula::extend::NodeExt as _;
+    /// # use std::time::Duration;
+    /// # async fn example(node: &nebula::Node) -> nebula::Result<()> {
+    /// let hour = node.diagnostics().figures(node.id(), Duration::from_secs(3600)).await?;
+    /// let failing = hour.iter().filter(|step| step.failed_per_second > 0.0).count();
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// Returns the usual call errors.
+    pub async fn figures(
+        self,
+        node: NodeId,
+        span: Duration,
+    ) -> Result<Vec<PastFigures>, CallError> {
+        if node == self.0.id() {
+            return Ok(self.0.history().metrics.lock().last(span));
+        }
+        NodeDiagnosticsClient::new(self.0).figures(span).to(node).no_wait().await
+    }
+
+    /// The live nodes whose topology differs from this node's, sorted by name, as known locally.
+    /// Empty if this node has no topology. Nodes without a topology are not listed.
+    ///
+    /// Each conflict is also logged once as a warning. Give all nodes the same topology, when they
+    /// start or by [`reload_topology`](Node::reload_topology).
+    pub fn topology_conflicts(self) -> Vec<TopologyConflict> {
+        conflicts(&self.0.mesh().view(), &self.0.id())
     }
 }
 

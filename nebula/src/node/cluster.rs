@@ -13,7 +13,6 @@ use crate::call::client::raw::RawCall;
 #[cfg(feature = "json")]
 use crate::call::error::CallError;
 use crate::call::plan::calling_node::in_runtime;
-use crate::cluster::logic::conflict::{TopologyConflict, conflicts};
 use crate::cluster::logic::snapshot::NodeRef;
 #[cfg(feature = "json")]
 use crate::contract::info::bridges::{any_cluster, without_wildcard};
@@ -43,6 +42,11 @@ use crate::serve::discovery::{DiscoveryChanges, DiscoveryWatch, ServiceInstance}
 /// ```
 #[derive(Clone, Copy, Debug)]
 pub struct ClusterHandle<'n>(pub(crate) &'n Node);
+
+/// The queries that only operators' tools make: see
+/// [`NodeExt::diagnostics`](crate::extend::NodeExt::diagnostics).
+#[derive(Clone, Copy, Debug)]
+pub struct Diagnostics<'n>(pub(crate) &'n Node);
 
 impl ClusterHandle<'_> {
     /// The instances of the service that can be called now: first the one on this node, if it
@@ -74,15 +78,6 @@ impl ClusterHandle<'_> {
             remote_services.map(|service| service.name.clone()).collect();
         names.extend(self.local_service_names());
         names.into_iter().collect()
-    }
-
-    /// The live nodes whose topology differs from this node's, sorted by name, as known locally.
-    /// Empty if this node has no topology. Nodes without a topology are not listed.
-    ///
-    /// Each conflict is also logged once as a warning. Give all nodes the same topology, when they
-    /// start or by [`reload_topology`](Node::reload_topology).
-    pub fn topology_conflicts(self) -> Vec<TopologyConflict> {
-        conflicts(&self.0.mesh().view(), &self.0.id())
     }
 
     /// Watches the value that `read` returns. It is re-evaluated whenever a node or a service

@@ -15,11 +15,10 @@ use crate::cluster::topology_cell::{
 use crate::contract::error::Result;
 use crate::contract::info::{DIAGNOSTICS_SERVICE, MethodInfo, ServiceInfo};
 use crate::node::Node;
-use crate::node::cluster::ClusterHandle;
+use crate::node::cluster::Diagnostics;
 
-impl ClusterHandle<'_> {
-    /// The current routing map of this node: which node serves which method. Nothing is sent. Like
-    /// its result, this method belongs to [`extend`](crate::extend::diagnostics).
+impl Diagnostics<'_> {
+    /// The current routing map of this node: which node serves which method. Nothing is sent.
     ///
     /// For a method that this node serves or has a client for, the map also shows missing
     /// instances, provided that there is a topology and the method has a selector (`on = "…"`). For

@@ -207,7 +207,7 @@ impl WorkSample {
     }
 }
 
-/// The result of [`ClusterHandle::samples`](crate::nodes::ClusterHandle::samples).
+/// The result of [`Diagnostics::samples`](crate::extend::diagnostics::Diagnostics::samples).
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 #[serde(default)]

@@ -32,10 +32,9 @@ type BoxError = Box<dyn Error + Send + Sync>;
 ///
 /// The layer is applied once, and the resulting service is cloned for each call, as is usual with
 /// `tower`; state such as counters must therefore be shared between clones. The layer receives a
-/// [`TowerCall`] and returns a [`TowerReply`]. The call itself is not moved, and
-/// nothing is encoded. The method runs at most once;
-/// a layer that retries receives an error the second time. A layer that drops its inner future
-/// cancels the method.
+/// [`TowerCall`] and returns a [`TowerReply`]. The call itself is not moved, and nothing is encoded.
+/// The method runs at most once; a layer that retries receives an error the second time. A layer
+/// that drops its inner future cancels the method.
 ///
 /// An error from the layer rejects the call. A [`Refusal`] is passed through, and any other error
 /// becomes [`Refusal::Failed`].

@@ -4,6 +4,7 @@ use std::future::pending;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use nebula::extend::NodeExt as _;
 use nebula::extend::diagnostics::{FailureCause, MethodReport, NodeReport, OutgoingCalls};
 use nebula::prelude::*;
 use nebula::testing::{Cluster, ms};
@@ -173,7 +174,7 @@ fn route_view_is_that_of_the_calling_node() {
         let store = StoreClient::new(&user);
         join_all((0..2).map(|_| store.get(9000, false).to(a.id()).into_future())).await;
         let view = async |from: &Node| {
-            let view = b.cluster().route_view(from.id(), "Store", "get", None).await.unwrap();
+            let view = b.diagnostics().route_view(from.id(), "Store", "get", None).await.unwrap();
             Vec::from_iter(view.candidates.into_iter().map(|it| (it.name, it.is_ejected)))
         };
         assert_eq!(view(&user).await, [("b".into(), false), ("a".into(), true)]);

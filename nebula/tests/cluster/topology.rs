@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use macula::MemoryNetwork;
+use nebula::extend::NodeExt as _;
 use nebula::extend::diagnostics::TopologyConflict;
 use nebula::nodes::TopologyHash;
 use nebula::prelude::*;
@@ -180,8 +181,8 @@ async fn reload_changes_the_nodes_that_a_majority_counts() {
             assert_eq!(node.topology().as_deref(), Some(&replicas(count)));
         }
         let agree = || {
-            r1.cluster().topology_conflicts().is_empty()
-                && r2.cluster().topology_conflicts().is_empty()
+            r1.diagnostics().topology_conflicts().is_empty()
+                && r2.diagnostics().topology_conflicts().is_empty()
                 && r1.mesh().record(&r2.id()).unwrap().topology
                     == Some(replicas(count).hash().to_bytes())
         };
@@ -197,7 +198,7 @@ async fn reload_changes_the_nodes_that_a_majority_counts() {
 async fn topology_can_be_added_to_a_running_node() {
     let mut cluster = Cluster::new();
     let r1 = cluster.replica("r1", None).await;
-    assert_eq!((r1.topology(), r1.cluster().topology_conflicts()), (None, vec![]));
+    assert_eq!((r1.topology(), r1.diagnostics().topology_conflicts()), (None, vec![]));
     let ledger = LedgerClient::new(&r1);
     let refused = ledger.write().quorum(majority()).await.unwrap_err();
     assert!(refused.to_string().contains("nothing defines its total"), "{refused}");
@@ -265,12 +266,15 @@ async fn majority_is_rejected_until_all_nodes_have_the_same_topology() {
     for node in [&web, &r1] {
         node.reload_topology(replicas(5)).unwrap();
     }
-    until("the conflicts are known", || names(&web.cluster().topology_conflicts()) == ["r2"]).await;
-    let conflicts = web.cluster().topology_conflicts();
-    assert_eq!((conflicts[0].ours, conflicts[0].theirs), (new, old));
-    until("r2 knows the conflicts", || names(&r2.cluster().topology_conflicts()) == ["r1", "web"])
+    until("the conflicts are known", || names(&web.diagnostics().topology_conflicts()) == ["r2"])
         .await;
-    assert_eq!(r3.cluster().topology_conflicts(), []);
+    let conflicts = web.diagnostics().topology_conflicts();
+    assert_eq!((conflicts[0].ours, conflicts[0].theirs), (new, old));
+    until("r2 knows the conflicts", || {
+        names(&r2.diagnostics().topology_conflicts()) == ["r1", "web"]
+    })
+    .await;
+    assert_eq!(r3.diagnostics().topology_conflicts(), []);
 
     let refused = ledger.write().quorum(majority()).await.unwrap_err();
     let QuorumError::TopologyMismatch { ours, theirs } = &refused else { panic!("{refused}") };
@@ -298,7 +302,7 @@ async fn majority_is_rejected_until_all_nodes_have_the_same_topology() {
 
     r2.reload_topology(replicas(5)).unwrap();
     for node in all {
-        until("no conflict is left", || node.cluster().topology_conflicts().is_empty()).await;
+        until("no conflict is left", || node.diagnostics().topology_conflicts().is_empty()).await;
     }
     assert_eq!(ledger.write().quorum(majority()).await.unwrap().required(), 3);
     assert!(LedgerClient::new(&r3).write().quorum(majority()).await.is_ok());

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use nebula::extend::NodeExt as _;
 use nebula::pubsub::{PublishError, Received};
 use nebula::testing::{Cluster, TestRealm};
 
@@ -33,7 +34,7 @@ async fn event_reaches_the_subscriptions_of_all_nodes_once() {
         others[0].cluster().subscribers::<Tick>().into_iter().map(|n| n.name).collect();
     names.sort();
     assert_eq!(names, ["a".into(), "b".into(), Arc::<str>::from("c")]);
-    assert!(publisher.cluster().routes().to_string().contains("event:Tick"));
+    assert!(publisher.diagnostics().routes().to_string().contains("event:Tick"));
 }
 
 #[tokio::test(start_paused = true)]

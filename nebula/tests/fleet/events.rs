@@ -13,6 +13,7 @@ mod schedules;
 use std::sync::{Arc, Mutex};
 
 use nebula::event;
+use nebula::extend::NodeExt as _;
 use nebula::pubsub::{Event, EventInfo, Received, Subscription};
 use nebula::testing::ms;
 use serde::{Deserialize, Serialize};
@@ -284,7 +285,7 @@ async fn operator_tails_the_events_of_one_leaf() {
     let mut fleet = Fleet::new(1);
     let (web, _) = fleet.start(1, 2).await;
     let _sales = web.subscribe::<Sold>().await.unwrap();
-    let mut tail = web.cluster().watch_events("Sold", Some("till-1"));
+    let mut tail = web.diagnostics().watch_events("Sold", Some("till-1"));
     let publish = async {
         for leaf in fleet.leaves.iter().cycle().take(20) {
             leaf.publish(Sold(leaf.name().into(), 7)).await.unwrap();

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use nebula::call::TraceContext;
 use nebula::event;
+use nebula::extend::NodeExt as _;
 use nebula::extend::diagnostics::{WorkCondition, WorkReport};
 use nebula::prelude::*;
 use nebula::stream::{self, StreamExt as _};
@@ -104,7 +105,7 @@ async fn flood_of_errors_keeps_its_proportions_and_few_samples() {
             recent.finished() == 640 && recent.succeeded == 0 && recent.failed().abs_diff(160) < 8,
             "{recent:?}"
         );
-        let samples = server.cluster().samples(server.id(), None, None).await.unwrap().samples;
+        let samples = server.diagnostics().samples(server.id(), None, None).await.unwrap().samples;
         assert!((16..=128).contains(&samples.len()), "{}", samples.len());
     })
     .await;
@@ -119,7 +120,7 @@ async fn samples_have_slow_calls_and_the_time_in_the_queue() {
             shop.answer(200, 0).header("traceparent", TraceContext::recorded().to_string()).await
         };
         tokio::try_join!(shop.answer(200, 2050), queued).unwrap();
-        let samples = server.cluster().samples(server.id(), None, None).await.unwrap().samples;
+        let samples = server.diagnostics().samples(server.id(), None, None).await.unwrap().samples;
         let mut tenths = Vec::from_iter(
             samples.iter().map(|it| [it.queued, it.duration].map(|it| it.as_millis() / 100)),
         );

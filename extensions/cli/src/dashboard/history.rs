@@ -5,6 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use futures_util::{StreamExt as _, stream};
 use nebula::Node;
+use nebula::extend::NodeExt as _;
 use nebula::extend::diagnostics::PastFigures;
 use nebula::nodes::NodeId;
 use serde_json::{Value, json};
@@ -70,7 +71,7 @@ impl CachedMetrics {
 async fn query_all(node: &Node, span: Duration) -> Vec<PastFigures> {
     let ids = Vec::from_iter(remote_nodes(node).iter().map(nebula::nodes::NodeInfo::id));
     let responses = stream::iter(ids)
-        .map(|id| node.cluster().figures(id, span))
+        .map(|id| node.diagnostics().figures(id, span))
         .buffer_unordered(MAX_CONCURRENT_QUERIES);
     let add_response =
         async |sums, response: Result<Vec<_>, _>| add(sums, &response.unwrap_or_default());
@@ -92,7 +93,8 @@ fn add(mut sums: Vec<PastFigures>, steps: &[PastFigures]) -> Vec<PastFigures> {
 }
 
 pub(super) async fn node_json(node: &Node, id: NodeId) -> Result<Value, String> {
-    let steps = node.cluster().figures(id, RETENTION).await.map_err(|error| error.to_string())?;
+    let steps =
+        node.diagnostics().figures(id, RETENTION).await.map_err(|error| error.to_string())?;
     Ok(to_json(&steps[steps.len().saturating_sub(MAX_STEPS)..]))
 }
 

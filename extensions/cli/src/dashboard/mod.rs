@@ -22,6 +22,7 @@ use axum::routing::get;
 use axum::{Json, Router};
 use futures_util::{Stream, stream};
 use nebula::Node;
+use nebula::extend::NodeExt as _;
 use nebula::extend::diagnostics::Departure;
 use nebula::nodes::NodeId;
 use serde_json::{Value, json};
@@ -241,7 +242,7 @@ async fn events(
     State(dashboard): Shared,
     Path(name): Path<String>,
 ) -> Sse<impl Stream<Item = Result<Event, Infallible>>> {
-    let watch = dashboard.node.cluster().watch_events(name, None);
+    let watch = dashboard.node.diagnostics().watch_events(name, None);
     let messages = stream::unfold(watch, |mut watch| async move {
         let message = match watch.try_next().await.transpose()? {
             Ok(event) => json!({

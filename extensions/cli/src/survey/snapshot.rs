@@ -209,7 +209,7 @@ async fn calls_in_flight(node: &Node, snapshot: &ClusterSnapshot) -> CallsInFlig
     for (service, method) in methods.into_iter().take(MAX_OVERLOADED_SERVICES) {
         for caller in snapshot.responses.iter().filter(|response| response.report.is_ok()) {
             queries.push(async move {
-                let view = node.cluster().route_view(caller.id, service, method, None).await;
+                let view = node.diagnostics().route_view(caller.id, service, method, None).await;
                 // A caller that does not respond is left out.
                 let candidates = view.map(|view| view.candidates).unwrap_or_default();
                 (service.to_owned(), caller.name.clone(), candidates)

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use futures_util::{StreamExt as _, stream};
 use nebula::Node;
+use nebula::extend::NodeExt as _;
 use nebula::extend::diagnostics::WorkSamples;
 use nebula::nodes::NodeInfo;
 
@@ -24,7 +25,7 @@ pub(crate) struct ClusterSamples {
 impl ClusterSamples {
     pub(crate) async fn fetch(node: &Node, name: Option<&str>, trace_id: Option<&str>) -> Self {
         let fetch = |peer: NodeInfo| async move {
-            (peer.name().to_owned(), node.cluster().samples(peer.id(), name, trace_id).await)
+            (peer.name().to_owned(), node.diagnostics().samples(peer.id(), name, trace_id).await)
         };
         let mut replies =
             stream::iter(remote_nodes(node)).map(fetch).buffer_unordered(MAX_CONCURRENT_QUERIES);

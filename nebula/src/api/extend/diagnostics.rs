@@ -1,6 +1,5 @@
 //! The reports that operators' tools read: served calls, failed calls and their causes, problems,
-//! and lost nodes. The methods of [`ClusterHandle`](crate::nodes::ClusterHandle) that return them
-//! belong to `extend` too.
+//! and lost nodes. [`Diagnostics`] and [`ClusterHandle`](crate::nodes::ClusterHandle) fetch them.
 //!
 //! ```
 //! # use nebula::prelude::*;
@@ -31,6 +30,7 @@ pub use crate::cluster::routes::{NodeState, Route, RouteCell, RouteNode, Routes}
 pub use crate::contract::info::is_internal_service;
 #[cfg(all(feature = "events", feature = "json"))]
 pub use crate::events::tools::watch::{EventWatch, WatchedEvent};
+pub use crate::node::cluster::Diagnostics;
 pub use crate::node::history::ClusterHistory;
 pub use crate::node::history::figures::PastFigures;
 pub use crate::node::report::{

@@ -2,11 +2,12 @@
 
 use macula::{Incident, IncidentCause, IncidentKind, Mesh};
 
+use super::diagnostics::Diagnostics;
 use super::{Access, Membership, Trust};
 use crate::node::Node;
 
 /// What an extension asks its node. The handles are cheap to create and to clone. A service may
-/// keep one, whereas a [`Node`] would form a reference cycle.
+/// keep one that does not borrow the node, whereas a [`Node`] would form a reference cycle.
 pub trait NodeExt {
     /// The node's view of its cluster, and its join state.
     fn membership(&self) -> Membership;
@@ -16,6 +17,9 @@ pub trait NodeExt {
 
     /// The certificates and revocations that the node knows.
     fn trust(&self) -> Trust;
+
+    /// Queries of other nodes' samples, routes, metrics and events.
+    fn diagnostics(&self) -> Diagnostics<'_>;
 
     /// The node's recent problems, which `nebula doctor` shows.
     fn incidents(&self) -> Incidents;
@@ -40,6 +44,10 @@ impl NodeExt for Node {
 
     fn trust(&self) -> Trust {
         Trust(self.mesh().clone())
+    }
+
+    fn diagnostics(&self) -> Diagnostics<'_> {
+        Diagnostics(self)
     }
 
     fn incidents(&self) -> Incidents {

@@ -15,7 +15,7 @@ use crate::call::routing::route::Route;
 const MAX_CANDIDATES: usize = 256;
 
 /// How one node routes the calls of a method: see
-/// [`ClusterHandle::route_view`](crate::nodes::ClusterHandle::route_view).
+/// [`Diagnostics::route_view`](crate::extend::diagnostics::Diagnostics::route_view).
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct RouteView {

@@ -23,7 +23,7 @@ use crate::call::reply::NodeRef;
 use crate::diagnostics::contract::NodeDiagnosticsClient;
 use crate::events::subscribing::announce::PUBLISHER;
 use crate::node::Node;
-use crate::node::cluster::ClusterHandle;
+use crate::node::cluster::Diagnostics;
 use crate::node::report::{TimedEvent, WantedEvents};
 use crate::node::support::node_of;
 
@@ -51,7 +51,7 @@ pub struct WatchedEvent {
     pub missed: u64,
 }
 
-/// Copies of the events of one type: see [`ClusterHandle::watch_events`](crate::nodes::ClusterHandle::watch_events).
+/// Copies of the events of one type: see [`Diagnostics::watch_events`](crate::extend::diagnostics::Diagnostics::watch_events).
 pub struct EventWatch(pub(crate) mpsc::Receiver<TapItem>);
 
 pub(crate) enum TapItem {
@@ -62,7 +62,7 @@ pub(crate) enum TapItem {
     Denied(CallError),
 }
 
-impl ClusterHandle<'_> {
+impl Diagnostics<'_> {
     /// Taps the events of this name that other nodes publish from now on, as JSON.
     ///
     /// A tap is not a subscription: publishers neither wait for it nor count it, and a slow reader
@@ -70,8 +70,9 @@ impl ClusterHandle<'_> {
     /// for string keys. Requires the `json` feature.
     ///
     /// ```no_run
+    /// # use nebula::extend::NodeExt as _;
     /// # async fn example(node: &nebula::Node) {
-    /// let mut messages = node.cluster().watch_events("Message", Some("lobby"));
+    /// let mut messages = node.diagnostics().watch_events("Message", Some("lobby"));
     /// while let Some(message) = messages.next().await {
     ///     println!("{}: {}", message.publisher, message.value);
     /// }
@@ -115,8 +116,9 @@ impl EventWatch {
     /// Like [`next`](Self::next), but reports denials. This method is cancel safe.
     ///
     /// ```no_run
+    /// # use nebula::extend::NodeExt as _;
     /// # async fn example(node: &nebula::Node) -> nebula::Result<()> {
-    /// let mut sales = node.cluster().watch_events("Sold", None);
+    /// let mut sales = node.diagnostics().watch_events("Sold", None);
     /// while let Some(sale) = sales.try_next().await? {
     ///     println!("{}", sale.value);
     /// }

@@ -13,7 +13,7 @@ use crate::cluster::Runtime;
 const RETAINED_STEPS: u64 = 960;
 
 /// A node's metrics for one time [step](Self::STEP): see
-/// [`ClusterHandle::figures`](crate::nodes::ClusterHandle::figures). All values are 0 if the node was
+/// [`Diagnostics::figures`](crate::extend::diagnostics::Diagnostics::figures). All values are 0 if the node was
 /// stalled.
 #[derive(Clone, Copy, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[non_exhaustive]

@@ -4,6 +4,7 @@ use std::assert_matches;
 use std::time::Duration;
 
 use macula::MemoryNetwork;
+use nebula::extend::NodeExt as _;
 use nebula::prelude::*;
 use tokio::time::{Instant, sleep};
 
@@ -124,7 +125,8 @@ async fn fan_outs_and_hedged_calls_also_detect_an_outlier() {
         site.who.read().timeout(SECOND).hedge().await.unwrap_err();
     }
     for node in &site.nodes {
-        let view = site.web.cluster().route_view(site.web.id(), "Who", "read", None).await.unwrap();
+        let view =
+            site.web.diagnostics().route_view(site.web.id(), "Who", "read", None).await.unwrap();
         assert!(view.candidates.iter().any(|it| it.id == node.id() && it.is_ejected), "{view:?}");
     }
 }

@@ -4,6 +4,7 @@ use std::assert_matches;
 use std::time::Duration;
 
 use nebula::event;
+use nebula::extend::NodeExt as _;
 use nebula::prelude::*;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -119,15 +120,15 @@ async fn hidden_node_calls_services_and_watches_events_without_a_trace() {
     let work = WorkClient::new(&tool);
     assert_eq!(work.echo("hello".into()).await.unwrap(), "hello");
     assert_eq!(work.echo("to all".into()).all().await.unwrap().len(), 2);
-    let routes = tool.cluster().routes();
+    let routes = tool.diagnostics().routes();
     assert_eq!(
         routes.nodes.iter().map(|node| &*node.name).collect::<Vec<_>>(),
         ["other", "server"]
     );
     assert!(routes.methods.iter().all(|route| route.service == "Work"), "{routes}");
 
-    let mut said = tool.cluster().watch_events("Said", Some("lobby"));
-    let mut ticks = tool.cluster().watch_events("Tick", None);
+    let mut said = tool.diagnostics().watch_events("Said", Some("lobby"));
+    let mut ticks = tool.diagnostics().watch_events("Tick", None);
     let publish = async {
         for number in 0.. {
             for room in ["kitchen", "lobby"] {

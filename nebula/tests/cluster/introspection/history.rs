@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use nebula::extend::NodeExt as _;
 use nebula::extend::diagnostics::{Departure, Incident, IncidentCause, IncidentKind, PastFigures};
 use nebula::prelude::*;
 use nebula::testing::{Cluster, TestNode, run};
@@ -238,7 +239,7 @@ fn metrics_show_when_calls_were_made() {
             OrdersClient::new(&web).place(1).await.unwrap();
         }
         sleep(2 * MINUTE).await;
-        let figures = web.cluster().figures(db.id(), 4 * MINUTE).await.unwrap();
+        let figures = web.diagnostics().figures(db.id(), 4 * MINUTE).await.unwrap();
         let step = PastFigures::STEP.as_secs_f32();
         let calls = |steps: &[PastFigures]| -> f32 {
             steps.iter().map(|figures| figures.calls_per_second * step).sum()

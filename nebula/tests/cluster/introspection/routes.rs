@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use nebula::extend::NodeExt as _;
 use nebula::extend::diagnostics::{NodeState, RouteCell, Routes};
 use nebula::prelude::*;
 use tokio::time::{Instant, sleep};
@@ -12,7 +13,7 @@ use super::fixture::*;
 async fn wanted(node: &Node, holds: impl Fn(&Routes) -> bool) -> Routes {
     let deadline = Instant::now() + Duration::from_secs(10);
     loop {
-        let map = node.cluster().routes();
+        let map = node.diagnostics().routes();
         if holds(&map) {
             return map;
         }
@@ -33,7 +34,7 @@ async fn routes_are_displayed_as_a_table() {
     let _stranger = stranger.start().await.unwrap();
     wait_for_nodes(&itself, 3).await;
     assert_eq!(
-        itself.cluster().routes().to_string(),
+        itself.diagnostics().routes().to_string(),
         "Routes, live
 4 methods on 5 nodes, as seen by self@h1
 
@@ -58,7 +59,7 @@ async fn routes_follow_each_change() {
     let mut cluster = Cluster::new();
     let web = cluster.builder("web@h4").tag("web").topology(topology()).start().await.unwrap();
     ShopClient::new(&web);
-    assert_eq!(web.cluster().routes().cell("Shop", "put", "db2@h2"), Some(RouteCell::Down));
+    assert_eq!(web.diagnostics().routes().cell("Shop", "put", "db2@h2"), Some(RouteCell::Down));
 
     let db2 = cluster.builder("db2@h2").tag("db").topology(topology());
     let db2 = db2.serve_as::<ShopClient>(Counter).start().await.unwrap();
@@ -111,7 +112,7 @@ async fn routes_show_other_nodes_as_unknown_before_the_join() {
     let builder = builder.join_timeout(Duration::from_millis(1));
     let lost = builder.serve_as::<PrivateClient>(Counter).start().await.unwrap();
     ShopClient::new(&lost);
-    let map = lost.cluster().routes();
+    let map = lost.diagnostics().routes();
     assert!(!map.joined);
     assert_eq!(map.cell("Shop", "put", "db2@h2"), Some(RouteCell::Unknown));
     assert_eq!(map.cell("Private", "look", "web@h4"), Some(RouteCell::Local));
@@ -123,7 +124,7 @@ async fn routes_serialize_ids_as_strings() {
     let mut cluster = Cluster::new();
     let builder = cluster.builder("self@h1").tags(["db", "cache"]).topology(topology());
     let itself = builder.serve_as::<ShopClient>(Counter).start().await.unwrap();
-    let map = itself.cluster().routes();
+    let map = itself.diagnostics().routes();
     let read = serde_json::to_value(&map).unwrap();
     assert_eq!(read["node"], "self@h1");
     assert_eq!(read["nodes"][2]["ids"][0], itself.id().to_string());

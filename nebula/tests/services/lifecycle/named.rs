@@ -5,6 +5,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
+use nebula::extend::NodeExt as _;
 use nebula::intercept::{Interceptor, Outgoing};
 use nebula::plugin::{Hooks, Inbound, Plugin, Refusal};
 use nebula::prelude::*;
@@ -129,7 +130,7 @@ async fn calls_of_every_kind_reach_the_service_that_the_client_names() {
         assert!(gone.contains("shard-asia"), "{gone}");
         assert_eq!(node.cluster().services(), ["shard-eu", "shard-us"]);
         assert_eq!(node.cluster().instances("shard-us").len(), 2);
-        let routes = node.cluster().routes().to_string();
+        let routes = node.diagnostics().routes().to_string();
         assert!(routes.contains("shard-eu") && routes.contains("shard-us"), "{routes}");
     }
 }
@@ -257,7 +258,7 @@ async fn interceptors_see_the_service_name() {
     let _ = on(&tool, "a").which().all().await.unwrap();
     assert_eq!(notes.take(), ["one a/which", "all a/which"]);
     // No client was created for the contract's default name.
-    let routes = tool.cluster().routes().to_string();
+    let routes = tool.diagnostics().routes().to_string();
     assert!(routes.contains("a.which") && !routes.contains("Shard"), "{routes}");
 }
 

@@ -4,6 +4,7 @@ use std::assert_matches;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use nebula::extend::NodeExt as _;
 use nebula::nodes::Policy;
 use nebula::prelude::*;
 use tokio::time::{sleep, timeout};
@@ -64,7 +65,7 @@ async fn fill_samples(site: &Site) {
         sleep(5 * MS).await;
     }
     for (node, _) in &site.servers {
-        assert!(node.cluster().samples(node.id(), None, None).await.unwrap().is_truncated);
+        assert!(node.diagnostics().samples(node.id(), None, None).await.unwrap().is_truncated);
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::assert_matches;
 
+use nebula::extend::NodeExt as _;
 use nebula::prelude::*;
 use nebula::trust::{PolicyMode, PolicyStatus, Role};
 use stored::{PATIENCE, Samples, read, sample};
@@ -56,8 +57,11 @@ async fn policy_grants_and_denies_to_own_and_mapped_identities() {
     assert!(ops.subscribe::<Price>().await.is_err());
     assert!(ops.publish(price(1)).await.is_err());
 
-    assert!(ops.cluster().samples(db.id(), None, None).await.is_ok());
-    assert_matches!(web.cluster().samples(db.id(), None, None).await, Err(CallError::Denied(_)));
+    assert!(ops.diagnostics().samples(db.id(), None, None).await.is_ok());
+    assert_matches!(
+        web.diagnostics().samples(db.id(), None, None).await,
+        Err(CallError::Denied(_))
+    );
     for node in [guest, ops, web, db] {
         node.shutdown().await.unwrap();
     }

@@ -77,7 +77,7 @@ async fn watch_connection(node: &Node) -> CommandError {
 }
 
 async fn print_events(node: &Node, name: &str, key: Option<&str>, output: Output) -> CommandResult {
-    let mut events = node.cluster().watch_events(name, key);
+    let mut events = node.diagnostics().watch_events(name, key);
     if !is_published(node, name).await {
         eprintln!("nebula: no node has published `{}` yet; waiting", output::escaped(name));
     }

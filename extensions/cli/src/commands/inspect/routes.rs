@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use nebula::Node;
+use nebula::extend::NodeExt as _;
 use nebula::extend::diagnostics::is_internal_service;
 use nebula::extend::diagnostics::{RouteCell, Routes};
 use ratatui::Frame;
@@ -19,7 +20,7 @@ const MAX_COLUMNS: usize = 16;
 
 /// The application's methods, excluding nebula's internal ones.
 fn application_routes(node: &Node) -> Routes {
-    let mut routes = node.cluster().routes();
+    let mut routes = node.diagnostics().routes();
     routes.methods.retain(|route| !is_internal_service(&route.service));
     routes
 }

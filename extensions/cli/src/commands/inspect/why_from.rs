@@ -1,5 +1,6 @@
 //! `why --from`, which shows how one calling node routes a method.
 
+use nebula::extend::NodeExt as _;
 use nebula::extend::diagnostics::{OutgoingCalls, RouteCandidate};
 use nebula::{Node, Selector};
 use serde_json::json;
@@ -25,7 +26,7 @@ pub(crate) async fn why_from(
     };
 
     let (view, report, responses) = tokio::join!(
-        node.cluster().route_view(caller.id(), &method.service, &method.method, on),
+        node.diagnostics().route_view(caller.id(), &method.service, &method.method, on),
         node.cluster().report(caller.id()),
         query_within(node, REPORTS_TIMEOUT),
     );

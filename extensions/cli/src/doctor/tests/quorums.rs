@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use nebula::Service;
 use nebula::call::TraceContext;
+use nebula::extend::NodeExt as _;
 use nebula::extend::diagnostics::WorkKind;
 use nebula::plugins::RateLimit;
 use nebula::prelude::*;
@@ -136,7 +137,7 @@ async fn tolerance_falls_with_each_absent_member_until_the_quorum_is_lost() {
     let service = snapshot.services.iter().find(|it| it.service == "Ledger").unwrap();
     assert!(service.failed_per_second > 3.0, "{service:?}");
     let web = snapshot.responses.iter().find(|it| it.name == "web").unwrap().id;
-    let steps = operator.cluster().figures(web, 30 * SECOND).await.unwrap();
+    let steps = operator.diagnostics().figures(web, 30 * SECOND).await.unwrap();
     assert!(steps.iter().any(|step| step.failures_per_second > 3.0), "{steps:?}");
 }
 
@@ -203,7 +204,7 @@ async fn recorded_trace_has_the_multicast_call() {
     let replies = ledger.write().header("traceparent", trace.to_string()).all().await;
     assert!(replies.unwrap().is_complete());
     let (web, id) = (operator.nodes().by_name("web").unwrap().id(), trace.trace_hex().to_string());
-    let samples = operator.cluster().samples(web, None, Some(&id)).await.unwrap().samples;
+    let samples = operator.diagnostics().samples(web, None, Some(&id)).await.unwrap().samples;
     let units = Vec::from_iter(samples.iter().map(|it| (it.kind, &*it.name, &*it.outcome)));
     assert_eq!(units, [(WorkKind::Multicast, "Ledger.write", "ok")]);
 }

@@ -1,6 +1,7 @@
 //! The keys of imported events, as gateways and taps see them.
 
 use nebula::event;
+use nebula::extend::NodeExt as _;
 use nebula::extend::events::{Delivery, EventFeed, FeedItem, OpaqueEvents, event_feed};
 use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
@@ -39,7 +40,7 @@ async fn imported_event_keeps_a_key_that_is_not_a_string() {
     sleep(5 * SECOND).await;
 
     let mut feed = event_feed(&till, "Paid");
-    let mut tap = till.cluster().watch_events("Paid", Some("7"));
+    let mut tap = till.diagnostics().watch_events("Paid", Some("7"));
     let observed = OpaqueEvents::new(&world.start("hq", "observer").await, "Paid").unwrap();
     let (sender, mut batches) = tokio::sync::mpsc::unbounded_channel();
     let _observer = observed.observe(move |batch| drop(sender.send(batch.clone()))).await.unwrap();

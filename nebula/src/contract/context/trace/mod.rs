@@ -32,7 +32,7 @@ pub use headers::{BadTraceContext, TraceContext};
 impl TraceContext {
     /// Starts a trace of which each node keeps all work, and not only what is slow or fails. Its id
     /// begins with `7ec07ded`. Read it with `nebula trace ID`, or with
-    /// [`ClusterHandle::samples`](crate::nodes::ClusterHandle::samples).
+    /// [`Diagnostics::samples`](crate::extend::diagnostics::Diagnostics::samples).
     ///
     /// A node keeps at most 2,048 samples, so record single requests and not all of them.
     ///

@@ -155,7 +155,7 @@ impl SupervisorTask {
         slot.stop = None;
 
         let plugin = &self.plugin;
-        let name = Arc::clone(&slot.child.name);
+        let name = &slot.child.name;
         match &result {
             Ok(()) => tracing::debug!(
                 target: "nebula::service::children::driver",

@@ -7,6 +7,7 @@ use futures_util::StreamExt as _;
 use macula::rpc::admission::Gate;
 use macula::{IncidentKind, rpc};
 use nebula::IntoStatus;
+use nebula::extend::NodeExt as _;
 use nebula::plugins::Authorize;
 use nebula::prelude::*;
 use nebula::pubsub::{PublishError, SubscribeError};
@@ -122,14 +123,14 @@ async fn retained_events_and_taps_need_the_same_grants() {
     assert_eq!(retained(&web).await, [100, 200]);
     assert_eq!(retained(&rogue).await, [0]);
     for (node, publishers) in [(&ops, "db-1db-1"), (&rogue, "rogue")] {
-        let mut tap = node.cluster().watch_last_events("Price");
+        let mut tap = node.diagnostics().watch_last_events("Price");
         let mut seen = String::new();
         while let Ok(Some(event)) = timeout(RELOAD_TIME, tap.next()).await {
             seen += &event.publisher;
         }
         assert_eq!(seen, publishers);
     }
-    let mut tap = rogue.cluster().watch_events("Price", None);
+    let mut tap = rogue.diagnostics().watch_events("Price", None);
     let denial = timeout(RELOAD_TIME, tap.try_next()).await.unwrap().unwrap_err();
     assert!(denial.to_string().contains("`rogue` may not administer"), "{denial}");
     assert!(timeout(RELOAD_TIME, tap.try_next()).await.is_err(), "the denial is repeated");
@@ -194,7 +195,7 @@ async fn only_administrators_get_samples_of_work() {
             report.contains("Price@labels") && report.contains("out of paper") == is_allowed,
             "{report}"
         );
-        let samples = format!("{:?}", node.cluster().samples(web.id(), None, None).await);
+        let samples = format!("{:?}", node.diagnostics().samples(web.id(), None, None).await);
         assert_has(samples, if is_allowed { "out of paper" } else { "Denied" });
     }
 }
@@ -212,7 +213,7 @@ async fn denials_explain_themselves() {
     assert_has(error, reason);
     assert_has(sales.erase().why(), reason);
     assert_has(sales.total().why(), "`rogue` may not serve `Sales`");
-    let view = db.cluster().route_view(web.id(), "Sales", "erase", None).await.unwrap();
+    let view = db.diagnostics().route_view(web.id(), "Sales", "erase", None).await.unwrap();
     assert!(view.candidates.is_empty());
     assert_has(format!("{:?}", view.excluded), reason);
     // The first method is denied.

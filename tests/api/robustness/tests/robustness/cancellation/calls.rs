@@ -8,6 +8,7 @@ use macula::rpc::{
     CallControl, CompletionQueue, DeadlineBudget, RequestTemplate, run_blocking_method,
 };
 use nebula::call::{StoredCall, scatter_each};
+use nebula::extend::NodeExt as _;
 use nebula::plugin::{Around, Plugin, Refusal};
 use nebula::prelude::*;
 use nebula::testing::ms;
@@ -227,15 +228,15 @@ pub(super) fn rows() -> Vec<Case> {
             },
         ),
         row(
-            "ClusterHandle::report ClusterHandle::route_view ClusterHandle::history \
-             ClusterHandle::forget ClusterHandle::figures ClusterHandle::objects \
-             ClusterHandle::describe ClusterHandle::describe_event ClusterHandle::samples \
+            "ClusterHandle::report Diagnostics::route_view ClusterHandle::history \
+             ClusterHandle::forget Diagnostics::figures ClusterHandle::objects \
+             ClusterHandle::describe ClusterHandle::describe_event Diagnostics::samples \
              roster",
             async |w, cut| {
                 let (cluster, db) = (w.web.cluster(), w.db.id());
-                cancels(w, &cut, cluster.route_view(db, "Shop", "work", None)).await;
+                cancels(w, &cut, w.web.diagnostics().route_view(db, "Shop", "work", None)).await;
                 cancels(w, &cut, cluster.history()).await;
-                cancels(w, &cut, cluster.samples(db, None, None)).await;
+                cancels(w, &cut, w.web.diagnostics().samples(db, None, None)).await;
                 cancels(w, &cut, cluster.forget("gone")).await;
                 cancels(
                     w,
@@ -243,7 +244,7 @@ pub(super) fn rows() -> Vec<Case> {
                     nebula::extend::inspect::roster(&w.web, "Shop", &nebula::Selector::any()),
                 )
                 .await;
-                cancels(w, &cut, cluster.figures(db, MINUTE)).await;
+                cancels(w, &cut, w.web.diagnostics().figures(db, MINUTE)).await;
                 cancels(w, &cut, cluster.objects(db, "Visits", None, 1)).await;
                 cancels(w, &cut, cluster.describe_event("Sold")).await;
                 cut.next(async || cluster.describe("Shop").await).await.unwrap();

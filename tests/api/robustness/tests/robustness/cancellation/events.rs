@@ -1,6 +1,7 @@
 //! Events and shared state.
 
 use futures_util::FutureExt as _;
+use nebula::extend::NodeExt as _;
 use nebula::extend::bridging::Endpoint;
 use nebula::extend::events::{Delivery, OpaqueEvents};
 use nebula::shared::{Counter, Key, Map, Presence, Register, Set};
@@ -64,7 +65,7 @@ pub(super) fn rows() -> Vec<Case> {
             async |w, cut| {
                 w.db.publish(Sold(0)).await.unwrap();
                 let mut sold = w.web.subscribe::<Sold>().await.unwrap();
-                let mut tap = w.web.cluster().watch_events("Sold", None);
+                let mut tap = w.web.diagnostics().watch_events("Sold", None);
                 let publish = async {
                     sleep(2 * SECOND).await;
                     w.db.publish(Sold(1)).await.unwrap();

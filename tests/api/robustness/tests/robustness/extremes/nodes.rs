@@ -7,6 +7,7 @@ use futures_util::StreamExt as _;
 use macula::Faults;
 use macula::rpc::admission::{Admission, Flow, Gate, hold_time};
 use macula::rpc::{CallControl, CallCounts, DeadlineBudget, StartInput};
+use nebula::extend::NodeExt as _;
 use nebula::nodes::RelayLimits;
 use nebula::testing::ms;
 use nebula::{Limits, NodeBuilder, Service};
@@ -163,16 +164,17 @@ pub(super) fn rows() -> Vec<Case> {
             },
         ),
         row(
-            "ClusterHandle::refresh ClusterHandle::refresh_nodes ClusterHandle::figures \
+            "ClusterHandle::refresh ClusterHandle::refresh_nodes Diagnostics::figures \
              ClusterHandle::objects ClusterHandle::drain Node::wait_for_services",
             [WORKS; 2],
             async |w, x| {
                 w.db.serve(crate::world::pages()).await?;
                 w.web.wait_for_services(["Shop"], x.time()).await?;
-                for cluster in [w.web.cluster(), w.db.cluster()] {
+                for node in [&w.web, &w.db] {
+                    let cluster = node.cluster();
                     cluster.refresh(x.time()).await;
                     cluster.refresh_nodes(x.time()).await;
-                    cluster.figures(w.db.id(), x.time()).await?;
+                    node.diagnostics().figures(w.db.id(), x.time()).await?;
                     cluster.objects(w.db.id(), "Visits", None, x.u32()).await?;
                     cluster.drain(w.db.id(), x.time()).await?;
                 }
@@ -190,7 +192,7 @@ pub(super) fn rows() -> Vec<Case> {
                 let certificate = admin.mesh().certificate(&admin.id()).unwrap();
                 assert_eq!(certificate.is_due_for_renewal(x.date()), x == Extreme::Max);
                 assert_eq!(certificate.expiring_in_chain(x.date()).is_empty(), x != Extreme::Max);
-                Ok(nebula::extend::NodeExt::trust(&admin).revoke("till-7", x.date())?)
+                Ok(admin.trust().revoke("till-7", x.date())?)
             },
         ),
         row("Node::wait_for_nodes", [WORKS, "only 2 of"], async |w, x| {
