@@ -63,8 +63,7 @@ impl Node {
     /// # Errors
     ///
     /// Returns an error if the node already serves a service with this name or has stopped, if the
-    /// settings are invalid, or if the start failed. The service is removed then. To retry a failed
-    /// start, use [`Service::launch_on`].
+    /// settings are invalid, or if the start failed. The service is removed then.
     ///
     /// # Cancel safety
     ///
@@ -95,6 +94,7 @@ impl Service {
     ///
     /// Returns an error if the settings are invalid, or if it is called outside of a Tokio runtime.
     /// The service is removed then.
+    #[cfg(feature = "testing")]
     pub fn launch_on(self, node: &Node) -> Result<ServiceHandle, ServiceError> {
         let (election, service) = self.prepare_election(node)?;
         let handle = service.launch(node.server())?;
