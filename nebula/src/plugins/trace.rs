@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use tokio::time::Instant;
 use tracing::field::{Empty, debug, display};
-use tracing::{Instrument as _, Span};
+use tracing::{Instrument as _, Level, Span};
 
 use super::common::{outcome, reason};
 use crate::serve::plugin::{Around, Ended, Finished, Inbound, Plugin, Refusal};
@@ -23,10 +23,10 @@ use crate::serve::plugin::{Around, Ended, Finished, Inbound, Plugin, Refusal};
 /// | `error` | the reason, if a plugin rejected the call |
 ///
 /// Even without a plugin, a node emits a `debug` span for each call, which links the call to the
-/// caller's span ([`nebula.serve`](crate::guide::metrics)). This plugin applies to one service,
-/// and records more about the outcome: how long the call
-/// ran, which plugin rejection ended it, and whether the reply is an application error. If both are
-/// enabled, this span is nested in `nebula.serve` and carries its ids.
+/// caller's span ([`nebula.serve`](crate::guide::metrics)). This plugin applies to one service, and
+/// records more about the outcome: how long the call ran, which plugin rejection ended it, and
+/// whether the reply is an application error. If both are enabled, this span is nested in
+/// `nebula.serve` and carries its ids.
 ///
 /// The span never contains arguments or replies. A call that is rejected in a `before` hook, or by
 /// a plugin above this one, has no span. Each rejection also emits an event with the same target
@@ -146,6 +146,6 @@ impl Plugin for Tracing {
         let caller = caller.map(|node| &*node.name);
         let outcome = outcome(call.ended());
         let error = reason(refusal);
-        tracing::info!(target: TARGET, service, method, caller, outcome, error, "call rejected");
+        tracing::event!(target: TARGET, Level::INFO, service, method, caller, outcome, error, "call rejected");
     }
 }
