@@ -31,7 +31,7 @@ pub enum Io {
     /// `spawn` never cause such a stall.
     ///
     /// This does not work on a runtime whose clock is paused. On a
-    /// [`MemoryNetwork`](crate::MemoryNetwork), which uses the clock of the caller's runtime, it is
+    /// `MemoryNetwork`, which uses the clock of the caller's runtime, it is
     /// the same as [`Shared`](Self::Shared).
     Thread,
 }

@@ -37,6 +37,7 @@
 //! | `fleets` | hubs and leaves; includes `dht` |
 //! | `dns` | seeds from DNS SRV records |
 //! | `lan` | discovery by multicast DNS |
+//! | `testing` | an in-memory network with fault injection, and accessors for tests |
 
 #![cfg_attr(not(test), warn(clippy::let_underscore_must_use, clippy::unused_result_ok))]
 // The lower layers have a few accessors and wire types that only the optional parts use.
@@ -101,4 +102,6 @@ pub use reports::{MemberChange, MemberEvent, PeerState, Refusal};
 pub use reports::{Traffic, TrafficCount};
 pub use trust::files::sources::TrustSettings;
 
-pub use transport::{Faults, MemoryNetwork, NatMapping, Transport};
+pub use transport::Transport;
+#[cfg(feature = "testing")]
+pub use transport::{Faults, MemoryNetwork, NatMapping};

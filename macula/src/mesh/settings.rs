@@ -67,7 +67,7 @@ pub struct Settings {
     /// Setting an address declares the node reachable there, so it needs no relay.
     pub advertise: Option<SocketAddr>,
     /// An in-memory network that replaces UDP. The listen address and the seeds must be on it. The
-    /// runtime directory and `MACULA_SEEDS` are then not used.
+    /// runtime directory and `MACULA_SEEDS` are then not used. Needs the feature `testing`.
     pub memory: Option<MemoryNetwork>,
     /// The seeds, through which the node joins:
     ///

@@ -23,6 +23,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 pub(crate) use self::port_probe::PortProbe;
 use super::congestion::BoundedCubicFactory;
+#[cfg(feature = "testing")]
 use super::memory::MemoryNetworkRuntime;
 use super::relay::node_addr::NodeIdPrefix;
 use super::relay::socket::RelaySocket;
@@ -150,16 +151,18 @@ impl Endpoint {
         let released = CancellationToken::new();
         let release = Arc::new(released.clone().drop_guard());
         let runtime: Arc<dyn quinn::Runtime> = match memory {
-            None => Arc::new(EndpointRuntime::new(quinn::TokioRuntime, released)),
+            #[cfg(feature = "testing")]
             Some(_) => Arc::new(EndpointRuntime::new(MemoryNetworkRuntime::default(), released)),
+            _ => Arc::new(EndpointRuntime::new(quinn::TokioRuntime, released)),
         };
 
         // This is only the default: `admit` picks the configuration for each connection.
         let server_config = Some(ServerConfig::clone(&server.remote));
         let bind = |source| StartError::Bind { addr, source };
         let socket = match memory {
-            None => udp_socket(addr).inspect(report_small_buffer).and_then(super::plain_udp::wrap),
+            #[cfg(feature = "testing")]
             Some(network) => network.bind(addr),
+            _ => udp_socket(addr).inspect(report_small_buffer).and_then(super::plain_udp::wrap),
         };
         let socket = socket.map_err(bind)?;
 

@@ -8,6 +8,7 @@ pub(crate) mod endpoint;
 pub(crate) mod items;
 mod lane;
 pub(crate) mod link;
+#[cfg(feature = "testing")]
 mod memory;
 mod no_sigpipe;
 mod plain_udp;
@@ -27,8 +28,14 @@ use nebula_util::text::Safe;
 use quinn::VarInt;
 
 use self::admission::AdmissionError;
+#[cfg(feature = "testing")]
 pub use memory::{Faults, MemoryNetwork, NatMapping};
 pub use socket::Transport;
+
+/// The in-memory network needs the feature `testing`. Without it, this type has no values.
+#[cfg(not(feature = "testing"))]
+#[derive(Clone, Debug)]
+pub enum MemoryNetwork {}
 
 /// The close code for a connection that is no longer needed, or whose node stops.
 pub(crate) const CLOSE_DONE: VarInt = VarInt::from_u32(0);

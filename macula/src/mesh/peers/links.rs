@@ -73,10 +73,13 @@ impl SocketNegotiator {
         if link.dialled || !link.socket.tick() || !link.is_eligible_for_socket() {
             return;
         }
-        let memory = self.config.memory.as_ref();
-        if memory.is_none_or(|network| network.is_fault_free(self.config.bound, link.remote_addr()))
-            && link.socket.begin_negotiation()
+        #[cfg(feature = "testing")]
+        if let Some(network) = &self.config.memory
+            && !network.is_fault_free(self.config.bound, link.remote_addr())
         {
+            return;
+        }
+        if link.socket.begin_negotiation() {
             let this = Arc::clone(self);
             let link = Arc::clone(link);
             self.local.tasks.spawn(async move {

@@ -117,9 +117,10 @@ impl SocketConfig {
         if !offer.has_tcp || !self.allows_tcp {
             return Ok(None);
         }
-        let stream = match &self.memory {
+        let stream: Stream = match &self.memory {
+            #[cfg(feature = "testing")]
             Some(network) => Box::new(network.connect_link(self.bound, addr)?),
-            None => buffered(TcpStream::connect(addr).await?)?,
+            _ => buffered(TcpStream::connect(addr).await?)?,
         };
         let config = self.identity.link_client().map_err(io::Error::other)?;
         let name = ServerName::try_from(server_name(Some(link.peer.id)));
@@ -131,6 +132,7 @@ impl SocketConfig {
     }
 
     fn listen_tcp(&self) -> io::Result<BoxStream<'static, io::Result<Stream>>> {
+        #[cfg(feature = "testing")]
         if let Some(network) = &self.memory {
             let streams = network.listen_for_links(self.bound)?;
             return Ok(streams.map(|stream| Ok(Box::new(stream) as Stream)).boxed());

@@ -26,6 +26,7 @@ use super::{http, websocket};
 use crate::error::StartError;
 use crate::identity::tunnel_tls;
 use crate::limits::{MAX_TUNNELS, SLOW_ADMISSION_FACTOR};
+#[cfg(feature = "testing")]
 use crate::transport::memory::MemoryListener;
 
 /// Size of the accept backlog.
@@ -51,6 +52,7 @@ pub(crate) struct TunnelListener {
 
 enum Listener {
     Tcp(TcpListener),
+    #[cfg(feature = "testing")]
     Memory(MemoryListener),
 }
 
@@ -58,11 +60,12 @@ impl TunnelListener {
     /// Listens at `addr` for tunnels, which are added to `socket`. Must be called within a runtime.
     pub(crate) fn bind(socket: &Arc<TunnelSocket>, addr: SocketAddr) -> Result<Self, StartError> {
         let bind = || match &socket.memory {
+            #[cfg(feature = "testing")]
             Some(network) => {
                 let local_addr = quinn::AsyncUdpSocket::local_addr(&**socket)?;
                 Ok((addr.port(), Listener::Memory(network.listen(local_addr, addr)?)))
             }
-            None => {
+            _ => {
                 let listener = tcp_listener(addr)?;
                 Ok((listener.local_addr()?.port(), Listener::Tcp(listener)))
             }
@@ -134,6 +137,7 @@ impl Listener {
                 let (stream, peer) = listener.accept().await?;
                 Ok((for_datagrams(stream), peer))
             }
+            #[cfg(feature = "testing")]
             Self::Memory(listener) => {
                 let (stream, peer) = listener.accept().await;
                 Ok((Box::new(stream), peer))

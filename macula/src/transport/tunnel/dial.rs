@@ -220,12 +220,13 @@ impl TunnelSocket {
     async fn connect_directly(&self, target: &TunnelTarget) -> io::Result<StreamWithPeerAddr> {
         let ip = target.ip.ok_or_else(|| io::Error::other("cannot resolve the host name"))?;
         let addr = SocketAddr::new(ip, target.port);
-        let stream = match &self.memory {
-            None => for_datagrams(TcpStream::connect(addr).await?),
+        let stream: Box<dyn ByteStream> = match &self.memory {
+            #[cfg(feature = "testing")]
             Some(network) => {
                 let local_addr = quinn::AsyncUdpSocket::local_addr(self)?;
                 Box::new(network.connect_stream(local_addr, addr).await?)
             }
+            _ => for_datagrams(TcpStream::connect(addr).await?),
         };
         Ok((stream, addr))
     }

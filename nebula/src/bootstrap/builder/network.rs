@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use macula::{Io, Limits, MemoryNetwork, Reach, RelayLimits};
+use macula::{Io, Limits, Reach, RelayLimits};
 
 use super::NodeBuilder;
 
@@ -239,8 +239,10 @@ impl NodeBuilder {
 
     /// Runs the node on an in-memory network at this address: with QUIC and TLS as usual, but
     /// without sockets. Seeds are addresses on that network.
-    pub fn memory(mut self, network: MemoryNetwork, addr: SocketAddr) -> Self {
-        self.settings.memory = Some((network, addr));
+    #[cfg(feature = "testing")]
+    pub fn memory(mut self, network: macula::MemoryNetwork, addr: SocketAddr) -> Self {
+        self.settings.mesh.memory = Some(network);
+        self.settings.memory = Some(addr);
         self
     }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use macula::directory::{MAX_NODE_NAME_BYTES, MAX_TAG_BYTES, MAX_TAGS};
 use macula::identity::SecretKey;
-use macula::{KeySource, MemoryNetwork, NodeKind};
+use macula::{KeySource, NodeKind};
 use nebula_util::text::Safe;
 
 use super::NodeBuilder;
@@ -40,7 +40,8 @@ pub(crate) struct NodeSettings {
     pub(crate) key: Option<(SecretKey, u64)>,
     pub(crate) hidden: bool,
     pub(crate) via_hub: bool,
-    pub(crate) memory: Option<(MemoryNetwork, SocketAddr)>,
+    /// The address on an in-memory network, which overrides any configured one.
+    pub(crate) memory: Option<SocketAddr>,
     pub(crate) topology: Option<Topology>,
     /// The file of `topology`, if the configuration names one.
     pub(crate) topology_file: Option<PathBuf>,
@@ -101,10 +102,7 @@ impl NodeSettings {
         } else if let Some(path) = &self.identity {
             mesh.identity = KeySource::File(path.clone());
         }
-        if let Some((network, addr)) = &self.memory {
-            mesh.memory = Some(network.clone());
-            mesh.listen = Some(*addr);
-        }
+        mesh.listen = self.memory.or(mesh.listen);
         Ok(mesh)
     }
 }
