@@ -47,8 +47,9 @@ pub(crate) fn service(
     let gate = Gate::new(MAX_CALLS, 0);
     let methods = offer.methods.iter().filter_map(|(method, keys)| {
         let (key, other_keys) = keys.split_first()?;
-        let method = Method::new(method, method_id(name, method), *key, Arc::clone(&gate));
-        Some(method.more_keys(other_keys.iter().copied()))
+        let mut method = Method::new(method, method_id(name, method), *key, Arc::clone(&gate));
+        method.more_keys = other_keys.to_vec();
+        Some(method)
     });
 
     let handler = RouteHandler(Arc::new(Route::new(bridge, direction, offer)));
@@ -63,7 +64,8 @@ pub(crate) fn service(
         service = service.metadata(KNOWN_CLUSTERS_METADATA, known.to_string());
     }
 
-    service.version(offer.common_version()).metadata(CLUSTERS_METADATA, offer.clusters())
+    service.version = offer.common_version().to_owned();
+    service.metadata(CLUSTERS_METADATA, offer.clusters())
 }
 
 impl Route {

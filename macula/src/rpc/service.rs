@@ -31,7 +31,7 @@ use crate::wire::{Message, ReplyStatus};
 pub struct Service {
     /// The service name, which is the same on every node that serves it.
     pub name: String,
-    /// The service version, for display and for version requirements.
+    /// The service version, for display and for version requirements: at most 32 bytes.
     pub version: String,
     /// A human-readable service category, at most 64 bytes.
     pub class: String,
@@ -66,26 +66,6 @@ impl Service {
             handler,
             advertised: true,
         }
-    }
-
-    /// Sets the version, at most [`MAX_VERSION_BYTES`](crate::directory::MAX_VERSION_BYTES) bytes.
-    pub fn version(mut self, version: impl Into<String>) -> Self {
-        self.version = version.into();
-        self
-    }
-
-    /// Sets the service category, at most [`MAX_CLASS_BYTES`](crate::directory::MAX_CLASS_BYTES)
-    /// bytes.
-    pub fn class(mut self, class: impl Into<String>) -> Self {
-        self.class = class.into();
-        self
-    }
-
-    /// Sets the start time, in milliseconds since the Unix epoch. Defaults to the time of
-    /// registration.
-    pub fn started(mut self, started: u64) -> Self {
-        self.started = started;
-        self
     }
 
     /// Adds a metadata pair, replacing any value with the same key. A service has at most
@@ -149,7 +129,8 @@ pub struct Method {
     pub id: u64,
     /// The hash of the method's signature.
     pub key: [u8; 8],
-    /// Additional signature hashes that callers may use.
+    /// Additional signature hashes that callers may use. They are advertised only if they fit in the
+    /// node's record.
     pub more_keys: Vec<[u8; 8]>,
     /// Limits the running and queued calls of the method.
     pub gate: Arc<Gate>,
@@ -186,19 +167,6 @@ impl Method {
     /// The method's entry in the service's record, under one of its signature hashes.
     fn record(&self, key: [u8; 8]) -> MethodRecord {
         MethodRecord { name: self.name.clone(), id: self.id, key }
-    }
-
-    /// Sets additional signature hashes that callers may use. They are advertised only if they fit
-    /// in the node's record.
-    pub fn more_keys(mut self, keys: impl IntoIterator<Item = [u8; 8]>) -> Self {
-        self.more_keys = keys.into_iter().collect();
-        self
-    }
-
-    /// Sets whether the method must never run on the network reader task.
-    pub fn spawned(mut self, spawn: bool) -> Self {
-        self.spawn = spawn;
-        self
     }
 
     /// Sets whether a handler that has started keeps running if its caller leaves, until its deadline

@@ -74,14 +74,11 @@ impl Site {
     async fn server(&self, io: Io) -> Mesh {
         let gate = Gate::new(16, 16);
         let method = |name: &str, id| Method::new(name, id, KEY, gate.clone());
-        let methods = [
-            method("echo", ECHO),
-            method("later", LATER),
-            method("spawned", SPAWNED).spawned(true),
-            method("hang", HANG),
-        ];
+        let mut spawned = method("spawned", SPAWNED);
+        spawned.spawn = true;
+        let methods = [method("echo", ECHO), method("later", LATER), spawned, method("hang", HANG)];
         let tester = Arc::new(Tester(Handle::current().id()));
-        let service = Service::new("Tester", methods, tester).version("1");
+        let service = Service { version: "1".into(), ..Service::new("Tester", methods, tester) };
         self.of.builder("server").service(service).io(io).start().await.unwrap()
     }
 

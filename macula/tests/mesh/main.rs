@@ -93,7 +93,7 @@ impl Site {
         let methods = [("echo", ECHO), ("hang", HANG), ("panic", PANIC), ("later", LATER)]
             .map(|(name, id)| method(name, id));
         let handler = Arc::new(Tester { dropped: dropped.clone(), later });
-        let service = Service::new("Tester", methods, handler).version("1");
+        let service = Service { version: "1".into(), ..Service::new("Tester", methods, handler) };
         (self.builder(name).service(service), dropped)
     }
 }

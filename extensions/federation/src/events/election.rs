@@ -59,7 +59,9 @@ impl Markers {
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         for (name, (entry, clusters)) in desired {
             let started = previous.get(&name).map_or(now.as_millis() as u64, |old| old.started);
-            match endpoint.serve(list_marker(&name, clusters.iter()).started(started)) {
+            let mut marker = list_marker(&name, clusters.iter());
+            marker.started = started;
+            match endpoint.serve(marker) {
                 Ok(()) => drop(self.0.insert(name, Marker { clusters, started })),
                 Err(error) => bridge.report_missing(entry, &error.to_string()),
             }

@@ -140,7 +140,10 @@ async fn service_change_reaches_other_nodes_immediately() {
 async fn service_metadata_reaches_other_nodes() {
     let network = MemoryNetwork::new(7);
     let (server, client) = two(&network, Some(service("a", &[10], &Echo::new()))).await;
-    let said = service("b", &[20], &Echo::new()).version("1.4.0").class("storage").started(77);
+    let mut said = service("b", &[20], &Echo::new());
+    said.version = "1.4.0".into();
+    said.class = "storage".into();
+    said.started = 77;
     server.serve(said.metadata("zone", "eu-1").metadata("owner", "night")).unwrap();
     let known = |mesh: &Mesh| mesh.record(&server.id()).filter(|record| record.services.len() == 2);
     until(&client, PROPAGATION_TIMEOUT, "the service is known", |mesh| known(mesh).is_some()).await;

@@ -97,11 +97,11 @@ pub(crate) fn export(
     let info = served.info();
     let methods = info.methods().iter().map(|method| {
         let gate = served.gate(method.position()).clone();
-        let exported = rpc::Method::new(method.method_name(), method.wire_id(), method.key(), gate);
-        exported
-            .more_keys(method.shorter_keys())
-            .spawned(method.is_spawned())
-            .run_to_completion(method.runs_to_completion())
+        let mut exported =
+            rpc::Method::new(method.method_name(), method.wire_id(), method.key(), gate);
+        exported.more_keys = method.shorter_keys().collect();
+        exported.spawn = method.is_spawned();
+        exported.run_to_completion(method.runs_to_completion())
     });
 
     let handler = ExportedService {
@@ -125,7 +125,7 @@ pub(crate) fn export(
     let mut service = rpc::Service::new(info.service_name(), methods, Arc::new(handler));
     service.metadata.clone_from(metadata);
     add_module(&mut service.metadata, info);
-    service.version(version).started(started).advertised(advertised)
+    rpc::Service { version: version.into(), started, advertised, ..service }
 }
 
 impl ExportedService {

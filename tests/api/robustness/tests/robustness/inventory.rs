@@ -30,7 +30,7 @@ const NOT_SETTINGS: &str = "ConcurrencyLimits::method ConcurrencyLimits::service
     OpaqueEvents::skip_to OpaqueEvents::report_group_loss EventSet::contains \
     NodeRecord::resync_phase NodeRecord::standing \
     Permit::observe Method::new \
-    Service::started View::providers View::provider_list \
+    View::providers View::provider_list \
     Request::new NodeBuilder::random_seed MemoryNetwork::new Cluster::new run \
     Leaf::is_open Leaf::types_key NodeClock::new hub_request run_blocking_method \
     Mesh::leaf_changes with_size_limit Mesh::send_queued RequestTemplate::new \
