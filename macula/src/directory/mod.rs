@@ -46,8 +46,8 @@ pub use crate::wire_keys::FEED_EVENT_METADATA;
 pub use encoding::Metadata;
 pub(crate) use record::MAX_RECORD_BYTES;
 pub use record::{
-    Field, MAX_METADATA, MAX_METADATA_KEY_BYTES, MAX_METADATA_VALUE_BYTES, MAX_METHODS,
-    MAX_NAME_BYTES, MAX_NODE_NAME_BYTES, MAX_SERVICES, MAX_TAG_BYTES, MAX_TAGS, MAX_VERSION_BYTES,
-    MethodRecord, NodeRecord, NodeStatus, OptionalFields, RecordError, ServiceRecord,
+    MAX_METADATA, MAX_METADATA_KEY_BYTES, MAX_METADATA_VALUE_BYTES, MAX_METHODS, MAX_NAME_BYTES,
+    MAX_NODE_NAME_BYTES, MAX_SERVICES, MAX_TAG_BYTES, MAX_TAGS, MAX_VERSION_BYTES, MethodRecord,
+    NodeRecord, NodeStatus, OptionalFields, RecordError, ServiceRecord,
 };
 pub use view::{Changes, NodeView, Provider, View};

@@ -9,7 +9,6 @@
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
 use std::collections::BTreeSet;
-use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -176,17 +175,17 @@ impl NodeRecord {
     }
 
     fn check(&self) -> Result<(), RecordError> {
-        check_text(Field::NodeName, &self.name, 1, MAX_NODE_NAME_BYTES)?;
-        check_count(Field::Tag, self.tags.len(), MAX_TAGS)?;
+        check_text("node name", &self.name, 1, MAX_NODE_NAME_BYTES)?;
+        check_count("tag", self.tags.len(), MAX_TAGS)?;
         for tag in &self.tags {
-            check_text(Field::Tag, tag, 1, MAX_TAG_BYTES)?;
+            check_text("tag", tag, 1, MAX_TAG_BYTES)?;
         }
-        check_count(Field::Address, self.addrs.len(), MAX_ADDRS)?;
-        check_count(Field::ServiceName, self.services.len(), MAX_SERVICES)?;
-        check_text(Field::Policy, &self.optional.policy, 0, MAX_CLASS_BYTES)?;
+        check_count("address", self.addrs.len(), MAX_ADDRS)?;
+        check_count("service name", self.services.len(), MAX_SERVICES)?;
+        check_text("policy fingerprint", &self.optional.policy, 0, MAX_CLASS_BYTES)?;
         let Standings { services, phases, group } = &self.optional.standings;
-        check_count(Field::ServiceName, services.len().max(phases.len()), MAX_SERVICES)?;
-        group.iter().try_for_each(|tag| check_text(Field::Tag, tag, 1, MAX_TAG_BYTES))?;
+        check_count("service name", services.len().max(phases.len()), MAX_SERVICES)?;
+        group.iter().try_for_each(|tag| check_text("tag", tag, 1, MAX_TAG_BYTES))?;
         self.services.iter().try_for_each(ServiceRecord::check)
     }
 }
@@ -203,17 +202,17 @@ impl ServiceRecord {
 
     /// Checks the limits of this module.
     pub(crate) fn check(&self) -> Result<(), RecordError> {
-        check_text(Field::ServiceName, &self.name, 1, MAX_NAME_BYTES)?;
-        check_text(Field::ServiceVersion, &self.version, 0, MAX_VERSION_BYTES)?;
-        check_count(Field::MethodName, self.methods.len(), MAX_METHODS)?;
+        check_text("service name", &self.name, 1, MAX_NAME_BYTES)?;
+        check_text("service version", &self.version, 0, MAX_VERSION_BYTES)?;
+        check_count("method name", self.methods.len(), MAX_METHODS)?;
         for method in &self.methods {
-            check_text(Field::MethodName, &method.name, 1, MAX_NAME_BYTES)?;
+            check_text("method name", &method.name, 1, MAX_NAME_BYTES)?;
         }
-        check_text(Field::ServiceClass, &self.class, 0, MAX_CLASS_BYTES)?;
-        check_count(Field::Metadata, self.metadata.len(), MAX_METADATA)?;
+        check_text("service class", &self.class, 0, MAX_CLASS_BYTES)?;
+        check_count("metadata", self.metadata.len(), MAX_METADATA)?;
         for (key, value) in self.metadata.iter() {
-            check_text(Field::MetadataKey, key, 1, MAX_METADATA_KEY_BYTES)?;
-            check_text(Field::MetadataValue, value, 0, MAX_METADATA_VALUE_BYTES)?;
+            check_text("metadata key", key, 1, MAX_METADATA_KEY_BYTES)?;
+            check_text("metadata value", value, 0, MAX_METADATA_VALUE_BYTES)?;
         }
         Ok(())
     }
@@ -298,7 +297,7 @@ pub enum RecordError {
     #[error("node has {count} {field} entries, exceeding the limit of {most}; remove some")]
     TooMany {
         /// The kind of the entries.
-        field: Field,
+        field: &'static str,
         /// The number of entries.
         count: usize,
         /// The maximum allowed.
@@ -308,7 +307,7 @@ pub enum RecordError {
     #[error("invalid {field}: length is {bytes} bytes, but must be {least} to {most}")]
     Length {
         /// The offending field.
-        field: Field,
+        field: &'static str,
         /// The length of the string, in UTF-8 bytes.
         bytes: usize,
         /// The minimum length.
@@ -320,7 +319,7 @@ pub enum RecordError {
     #[error("invalid {field}: contains the invisible character {}; remove it", character.escape_default())]
     Hidden {
         /// The offending field.
-        field: Field,
+        field: &'static str,
         /// The first such character.
         character: char,
     },
@@ -338,51 +337,6 @@ pub enum RecordError {
     Malformed,
 }
 
-/// A part of a record that has a limit.
-#[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
-pub enum Field {
-    /// The name of the node.
-    NodeName,
-    /// A tag of the node.
-    Tag,
-    /// An address of the node.
-    Address,
-    /// The name of a service.
-    ServiceName,
-    /// The version of a service.
-    ServiceVersion,
-    /// The name of a method.
-    MethodName,
-    /// The class of a service.
-    ServiceClass,
-    /// The metadata of a service.
-    Metadata,
-    /// A service metadata key.
-    MetadataKey,
-    /// A service metadata value.
-    MetadataValue,
-    /// The fingerprint of the access policy.
-    Policy,
-}
-
-impl fmt::Display for Field {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::NodeName => "node name",
-            Self::Tag => "tag",
-            Self::Address => "address",
-            Self::ServiceName => "service name",
-            Self::ServiceVersion => "service version",
-            Self::MethodName => "method name",
-            Self::ServiceClass => "service class",
-            Self::Metadata => "metadata",
-            Self::MetadataKey => "metadata key",
-            Self::MetadataValue => "metadata value",
-            Self::Policy => "policy fingerprint",
-        })
-    }
-}
-
 fn signed_message(realm: [u8; 8], body: &[u8]) -> Vec<u8> {
     [SIGNATURE_CONTEXT, &realm, body].concat()
 }
@@ -391,12 +345,17 @@ fn check_total_size(bytes: usize) -> Result<(), RecordError> {
     if bytes > MAX_RECORD_BYTES { Err(RecordError::TooLarge { bytes }) } else { Ok(()) }
 }
 
-fn check_count(field: Field, count: usize, most: usize) -> Result<(), RecordError> {
+fn check_count(field: &'static str, count: usize, most: usize) -> Result<(), RecordError> {
     if count > most { Err(RecordError::TooMany { field, count, most }) } else { Ok(()) }
 }
 
 /// Checks the length of a string, and that it has no invisible characters.
-fn check_text(field: Field, text: &str, least: usize, most: usize) -> Result<(), RecordError> {
+fn check_text(
+    field: &'static str,
+    text: &str,
+    least: usize,
+    most: usize,
+) -> Result<(), RecordError> {
     let bytes = text.len();
     if !(least..=most).contains(&bytes) {
         return Err(RecordError::Length { field, bytes, least, most });

@@ -168,21 +168,15 @@ fn record_limits_apply_when_sealing_and_when_opening() {
 #[test]
 fn record_with_invisible_characters_is_rejected() {
     type Put = fn(&mut NodeRecord, String);
-    let texts: [(Put, Field); 8] = [
-        (|r, text| r.name = text, Field::NodeName),
-        (|r, text| r.tags = ["db".into(), text].into(), Field::Tag),
-        (|r, text| r.services[0].name = text, Field::ServiceName),
-        (|r, text| r.services[0].version = text, Field::ServiceVersion),
-        (|r, text| r.services[0].methods[0].name = text, Field::MethodName),
-        (|r, text| r.services[0].class = text, Field::ServiceClass),
-        (
-            |r, text| r.services[0].metadata = [(text, "v")].into_iter().collect(),
-            Field::MetadataKey,
-        ),
-        (
-            |r, text| r.services[0].metadata = [("k", text)].into_iter().collect(),
-            Field::MetadataValue,
-        ),
+    let texts: [(Put, &str); 8] = [
+        (|r, text| r.name = text, "node name"),
+        (|r, text| r.tags = ["db".into(), text].into(), "tag"),
+        (|r, text| r.services[0].name = text, "service name"),
+        (|r, text| r.services[0].version = text, "service version"),
+        (|r, text| r.services[0].methods[0].name = text, "method name"),
+        (|r, text| r.services[0].class = text, "service class"),
+        (|r, text| r.services[0].metadata = [(text, "v")].into_iter().collect(), "metadata key"),
+        (|r, text| r.services[0].metadata = [("k", text)].into_iter().collect(), "metadata value"),
     ];
     for (change, field) in texts {
         for character in ['\u{1b}', '\n', '\u{202e}', '\u{e0101}'] {

@@ -156,7 +156,7 @@ mod tests {
     use std::pin::Pin;
 
     use super::*;
-    use crate::directory::{Field, RecordError};
+    use crate::directory::RecordError;
     use crate::rpc::admission::Gate;
     use crate::rpc::{Answer, Handler, HandlerError, Incoming};
 
@@ -223,8 +223,7 @@ mod tests {
         let clash = refused([service("a", &[1]), service("b", &[2, 1])]);
         assert_eq!(clash, ServeError::MethodCollision("a/m1".into(), "b/m1".into()));
         let nameless = Service::clone(&service("", &[])).advertised(false);
-        let length =
-            RecordError::Length { field: Field::ServiceName, bytes: 0, least: 1, most: 128 };
+        let length = RecordError::Length { field: "service name", bytes: 0, least: 1, most: 128 };
         assert_eq!(refused([nameless.into()]), ServeError::Record(length));
     }
 }

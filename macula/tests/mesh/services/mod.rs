@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use crate::builder::MeshBuilder;
 use bytes::Bytes;
-use macula::directory::{Field, RecordError};
+use macula::directory::RecordError;
 use macula::identity::Cookie;
 use macula::rpc::admission::Gate;
 use macula::rpc::{
@@ -157,7 +157,7 @@ async fn service_metadata_reaches_other_nodes() {
 
     let wordy = service("c", &[30], &Echo::new()).metadata("zone", "z".repeat(257));
     let refused = server.serve(wordy).unwrap_err();
-    let (field, bytes) = (Field::MetadataValue, 257);
+    let (field, bytes) = ("metadata value", 257);
     let length = RecordError::Length { field, bytes, least: 0, most: 256 };
     assert_eq!(refused, ServeError::Record(length));
 }
