@@ -30,9 +30,8 @@ pub enum Io {
     /// computes for a long time before its first await stalls I/O to all peers once. Methods marked
     /// `spawn` never cause such a stall.
     ///
-    /// This does not work on a runtime whose clock is paused. On a
-    /// `MemoryNetwork`, which uses the clock of the caller's runtime, it is
-    /// the same as [`Shared`](Self::Shared).
+    /// This does not work on a runtime whose clock is paused. On a `MemoryNetwork`, which uses the
+    /// clock of the caller's runtime, it is the same as [`Shared`](Self::Shared).
     Thread,
 }
 

@@ -271,7 +271,7 @@ impl Mesh {
     pub fn traffic(&self) -> Traffic {
         let mut traffic = self.0.core.local.traffic.read();
         if let Some(socket) = &self.0.core.local.endpoint.relays {
-            (traffic.relayed, traffic.not_relayed) = socket.traffic();
+            traffic.relayed = socket.traffic();
         }
         traffic
     }
@@ -290,14 +290,14 @@ impl Mesh {
     /// Returns the bytes if they exceed the limit.
     pub fn share_fact(&self, fact: Bytes) -> Result<(), Bytes> {
         let now = Instant::now().into_std();
-        self.0.core.cluster.state().load_reports_mut().set_local(fact, now)
+        self.0.core.cluster.state().load_reports.set_local(fact, now)
     }
 
     /// Returns the latest facts about these nodes, with their ages.
     pub fn facts(&self, nodes: impl IntoIterator<Item = NodeId>) -> Vec<Option<(Bytes, Duration)>> {
         let state = self.0.core.cluster.state();
         let now = Instant::now().into_std();
-        let get = |node| state.load_reports().get(&node, now).map(|fact| (fact.bytes, fact.age));
+        let get = |node| state.load_reports.get(&node, now).map(|fact| (fact.bytes, fact.age));
         nodes.into_iter().map(get).collect()
     }
 

@@ -79,9 +79,6 @@ pub struct Traffic {
     pub unused: u64,
     /// Packets that this node forwarded as a relay.
     pub relayed: TrafficCount,
-    /// Packets that the relay dropped, because the sender was unknown or exceeded its rate limit,
-    /// the destination was not connected, or the OS send buffer was full.
-    pub not_relayed: u64,
     /// The number of TCP and Unix links that were opened.
     pub links: u64,
     /// The number of links that failed or stalled, so that their calls continued on QUIC.
@@ -127,7 +124,6 @@ impl ControlTrafficCounters {
             dials: self.dials.load(Relaxed),
             unused: self.closed_idle.load(Relaxed),
             relayed: TrafficCount::default(),
-            not_relayed: 0,
             links: self.links.load(Relaxed),
             link_failures: self.link_failures.load(Relaxed),
         }

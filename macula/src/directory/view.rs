@@ -103,6 +103,7 @@ impl View {
 
     /// Creates a view of these nodes, for tests of code that reads views. For duplicate ids, the
     /// last node wins.
+    #[cfg(feature = "testing")]
     pub fn of(nodes: impl IntoIterator<Item = NodeView>) -> Self {
         Self::default().after(nodes.into_iter().map(|node| (node.id, Some(node))).collect())
     }

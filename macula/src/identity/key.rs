@@ -101,6 +101,7 @@ impl SecretKey {
 
     /// Returns the seed, which must be kept as secret as the key. [`SecretKey::from_bytes`] accepts
     /// it.
+    #[cfg(feature = "testing")]
     pub fn to_bytes(&self) -> [u8; 32] {
         *self.seed
     }

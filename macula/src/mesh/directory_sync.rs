@@ -259,7 +259,7 @@ impl DirectorySync {
     pub(crate) fn on_load_reports(&self, bytes: &[u8]) {
         match decode_batch(bytes) {
             Ok(entries) => {
-                self.cluster.state().load_reports_mut().merge(entries, Instant::now().into_std())
+                self.cluster.state().load_reports.merge(entries, Instant::now().into_std())
             }
             Err(error) => tracing::debug!(
                 target: "macula::mesh::directory_sync",
@@ -293,11 +293,8 @@ impl DirectorySync {
             let channels = self.connections.pool().next_channels(&cursor, FANOUT);
             let (summary, batch, missed) = {
                 let mut state = self.cluster.state();
-                let mut batch = state.load_reports_mut().batch(
-                    limits::MAX_DATAGRAM_BYTES - 1,
-                    now,
-                    &mut rand::rng(),
-                );
+                let mut batch =
+                    state.load_reports.batch(limits::MAX_DATAGRAM_BYTES - 1, now, &mut rand::rng());
                 if self.local.is_partial {
                     batch.retain(|entry| entry.node == state.local_record().record().node);
                     // Neighbours may disagree about a third node for long, and each comparison

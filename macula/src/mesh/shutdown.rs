@@ -118,8 +118,7 @@ impl Mesh {
     ///
     /// Handlers running for other nodes are dropped at their next await. Connected peers still see
     /// their connections close, unless the network is disconnected first. To simulate a crash in a
-    /// test, call `MemoryNetwork::unplug` with the node's address,
-    /// then abort.
+    /// test, call `MemoryNetwork::unplug` with the node's address, then abort.
     pub fn abort(&self) {
         self.0.shutdown.abort();
     }

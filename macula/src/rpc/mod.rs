@@ -34,8 +34,7 @@ use bytes::Bytes;
 pub use crate::limits::{MAX_DENIED_BYTES, MAX_EXTENSIONS, STREAMING_CALLS};
 pub use crate::transport::items::{ItemBuffer, ItemReader, ItemWriter, ItemsError};
 pub use crate::wire::headers::{
-    HeaderError, Headers, MAX_HEADER_KEY_BYTES, MAX_HEADER_VALUE_BYTES, MAX_HEADERS,
-    MAX_HEADERS_BYTES,
+    HeaderError, Headers, MAX_HEADER_VALUE_BYTES, MAX_HEADERS, MAX_HEADERS_BYTES,
 };
 pub use crate::wire_keys::{REASON_HEADER, STREAM_LIMIT_HEADER};
 pub use call_control::{CallControl, StopReason};

@@ -129,8 +129,8 @@ pub struct Method {
     pub id: u64,
     /// The hash of the method's signature.
     pub key: [u8; 8],
-    /// Additional signature hashes that callers may use. They are advertised only if they fit in the
-    /// node's record.
+    /// Additional signature hashes that callers may use. They are advertised only if they fit in
+    /// the node's record.
     pub more_keys: Vec<[u8; 8]>,
     /// Limits the running and queued calls of the method.
     pub gate: Arc<Gate>,

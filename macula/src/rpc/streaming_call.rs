@@ -35,7 +35,7 @@ use super::request_progress::RequestSlot;
 use super::response_future::{
     SentRequest, VectoredMessage, VectoredRequest, connection_closed, error_response, register,
 };
-use super::{Response, RpcError};
+use super::{DeadlineBudget, Response, RpcError};
 use crate::identity::NodeId;
 use crate::transport::items::{ItemReader, ItemWriter, ItemsError, MethodLimit};
 use crate::wire::{ItemStreamId, Message};
@@ -239,7 +239,7 @@ impl CallInput {
         }
         let deadline = deadline_after(timeout);
         if let Some(call) = self.channel.calls().find(self.call) {
-            call.budget.set_fixed(deadline);
+            call.budget = DeadlineBudget::fixed(deadline);
         }
         self.channel.schedule_expiry(deadline);
     }

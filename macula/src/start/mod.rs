@@ -16,6 +16,7 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use nebula_util::opaque::Opaque;
+use nebula_util::sync::Mutex;
 
 use self::network::{Network, is_hub};
 use crate::directory::record::{NodeRecord, SignedRecord};
@@ -31,7 +32,7 @@ use crate::join::local::peers::{LocalDiscovery, LocalRealms, PublishedAddressFil
 use crate::join::seeds::list::{SEEDS_VARIABLE, SeedLists};
 use crate::membership::{Member, MembershipHandle};
 use crate::mesh::base::Core;
-use crate::mesh::base::local::{CurrentIdentity, LocalNode};
+use crate::mesh::base::local::LocalNode;
 use crate::mesh::base::reach::Reachability;
 use crate::mesh::base::tasks::Tasks;
 use crate::mesh::components::MeshInner;
@@ -194,7 +195,7 @@ fn assemble(
             .local_discovery
             .then(|| LocalRealms::new(settings.runtime_dir.clone())),
         limits: settings.limits.clone(),
-        identity: CurrentIdentity::new(me),
+        identity: Mutex::new(me),
         trust: parts.trust,
         tasks: Tasks::new(network.io),
         endpoint: network.endpoint,

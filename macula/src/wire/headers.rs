@@ -10,7 +10,7 @@ use std::sync::Arc;
 /// Maximum number of headers per message.
 pub const MAX_HEADERS: usize = 32;
 /// Maximum length of a header key in bytes. Keys must not be empty.
-pub const MAX_HEADER_KEY_BYTES: usize = 64;
+const MAX_HEADER_KEY_BYTES: usize = 64;
 /// Maximum length of a header value in bytes. Values may be empty.
 pub const MAX_HEADER_VALUE_BYTES: usize = 8 << 10;
 /// Maximum total size of a message's headers in bytes. Each header counts as its key and value plus
@@ -25,7 +25,7 @@ const LENGTH_FIELDS_BYTES: usize = 3;
 /// String key-value metadata sent with a call, such as `traceparent`. Limited to [`MAX_HEADERS`]
 /// entries and [`MAX_HEADERS_BYTES`] in total.
 ///
-/// Keys are lower-case RFC 9110 tokens of at most [`MAX_HEADER_KEY_BYTES`] bytes. Values are
+/// Keys are lower-case RFC 9110 tokens of at most 64 bytes. Values are
 /// arbitrary strings of at most [`MAX_HEADER_VALUE_BYTES`] bytes. Keys are unique and sorted.
 /// Cloning is cheap, and empty headers do not allocate.
 // Most calls have no headers but carry this field, so it is kept pointer-sized.

@@ -65,7 +65,7 @@ use settings::NodeSettings;
 /// | run a tool or a device | [`hidden`](Self::hidden), [`via_hub`](Self::via_hub) |
 /// | tune | [`limits`](Self::limits), [`overload_protection`](Self::overload_protection), [`io`](Self::io), [`tcp_links`](Self::tcp_links), [`unix_links`](Self::unix_links), [`partial_mesh`](Self::partial_mesh) |
 /// | build one binary per role | [`roles`](Self::roles), [`generic_on_mismatch`](Self::generic_on_mismatch) |
-/// | test | [`memory`](Self::memory), [`random_seed`](Self::random_seed), [`encode_local_calls`](Self::encode_local_calls) |
+/// | test | `memory` (feature `testing`), [`random_seed`](Self::random_seed), [`encode_local_calls`](Self::encode_local_calls) |
 #[must_use = "a node does nothing until it is started: `.start().await`"]
 pub struct NodeBuilder {
     settings: NodeSettings,

@@ -325,9 +325,9 @@ pub(crate) struct ClusterState {
     /// it polls still lists them. Each has its unproved name and the reason.
     pub(crate) omitted: BTreeMap<NodeId, (String, CertificateError)>,
     /// The facts that spread by gossip.
-    load_reports: LoadReportTable,
+    pub(crate) load_reports: LoadReportTable,
     /// The facts that their nodes send directly to every member.
-    broadcasts: LoadReportTable,
+    pub(crate) broadcasts: LoadReportTable,
     /// The live members other than this node.
     members: BTreeMap<NodeId, Member>,
     /// The nodes whose changes are not in the view yet.
@@ -458,21 +458,5 @@ impl ClusterState {
             }
             is_kept
         });
-    }
-
-    pub(crate) fn load_reports(&self) -> &LoadReportTable {
-        &self.load_reports
-    }
-
-    pub(crate) fn load_reports_mut(&mut self) -> &mut LoadReportTable {
-        &mut self.load_reports
-    }
-
-    pub(crate) fn broadcasts(&self) -> &LoadReportTable {
-        &self.broadcasts
-    }
-
-    pub(crate) fn broadcasts_mut(&mut self) -> &mut LoadReportTable {
-        &mut self.broadcasts
     }
 }

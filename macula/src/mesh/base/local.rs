@@ -42,7 +42,8 @@ pub(crate) struct LocalNode {
     /// `None` without local discovery.
     pub(crate) local_realms: Option<LocalRealms>,
     pub(crate) limits: Limits,
-    pub(crate) identity: CurrentIdentity,
+    /// The node's id, address and generation. Only the membership task changes them.
+    pub(crate) identity: Mutex<Member>,
     pub(crate) trust: Arc<TrustStore>,
     pub(crate) tasks: Tasks,
     pub(crate) endpoint: Endpoint,
@@ -79,19 +80,6 @@ impl LocalNode {
     }
 
     pub(crate) fn me(&self) -> Member {
-        *self.identity.0.lock()
-    }
-}
-
-/// The node's id, address and generation. Only the membership task changes them.
-pub(crate) struct CurrentIdentity(Mutex<Member>);
-
-impl CurrentIdentity {
-    pub(crate) fn new(me: Member) -> Self {
-        Self(Mutex::new(me))
-    }
-
-    pub(crate) fn set(&self, me: Member) {
-        *self.0.lock() = me;
+        *self.identity.lock()
     }
 }

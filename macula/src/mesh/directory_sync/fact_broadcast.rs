@@ -37,8 +37,8 @@ impl Mesh {
     pub fn broadcast_fact(&self, fact: Bytes) -> Result<(), Bytes> {
         let batch = {
             let mut state = self.0.core.cluster.state();
-            state.broadcasts_mut().set_local(fact, Instant::now().into_std())?;
-            next_batch(state.broadcasts())
+            state.broadcasts.set_local(fact, Instant::now().into_std())?;
+            next_batch(&state.broadcasts)
         };
         self.0.directory.broadcast(BROADCAST, batch);
         Ok(())
@@ -46,7 +46,7 @@ impl Mesh {
 
     /// Broadcasts the [gossiped fact](Self::share_fact) once, for a change that should not wait.
     pub fn broadcast_shared_fact(&self) {
-        let mut batch = next_batch(self.0.core.cluster.state().load_reports());
+        let mut batch = next_batch(&self.0.core.cluster.state().load_reports);
         batch.retain(|entry| entry.node == self.id());
         self.0.directory.broadcast(LOAD_REPORTS, batch);
     }
@@ -58,7 +58,7 @@ impl Mesh {
     ) -> Vec<Option<(Bytes, Duration)>> {
         let state = self.0.core.cluster.state();
         let now = Instant::now().into_std();
-        let get = |node| state.broadcasts().get(&node, now).map(|fact| (fact.bytes, fact.age));
+        let get = |node| state.broadcasts.get(&node, now).map(|fact| (fact.bytes, fact.age));
         nodes.into_iter().map(get).collect()
     }
 
@@ -73,9 +73,9 @@ impl Mesh {
         let mut state = self.0.core.cluster.state();
         let now = Instant::now().into_std();
         if let Some(fact) = broadcast {
-            state.broadcasts_mut().set_local(fact, now)?;
+            state.broadcasts.set_local(fact, now)?;
         }
-        let tables = [state.load_reports(), state.broadcasts()];
+        let tables = [&state.load_reports, &state.broadcasts];
         Ok(tables.map(|table| encode_batch(&table.local_batch(now)).unwrap_or_default()))
     }
 
@@ -90,7 +90,7 @@ impl DirectorySync {
     pub(crate) fn on_broadcast(&self, bytes: &[u8]) {
         match decode_broadcast(bytes) {
             Ok(entries) => {
-                self.cluster.state().broadcasts_mut().merge(entries, Instant::now().into_std())
+                self.cluster.state().broadcasts.merge(entries, Instant::now().into_std())
             }
             Err(error) => tracing::debug!(
                 target: "macula::mesh::directory_sync",
@@ -103,8 +103,7 @@ impl DirectorySync {
     /// Sends all known broadcast facts to a hidden node. They are datagrams, as between members.
     pub(crate) fn send_broadcasts(&self, link: &PeerLink) {
         let now = Instant::now().into_std();
-        let all =
-            self.cluster.state().broadcasts_mut().batch(MAX_POLLED_BYTES, now, &mut rand::rng());
+        let all = self.cluster.state().broadcasts.batch(MAX_POLLED_BYTES, now, &mut rand::rng());
 
         // `chunk_by` calls this for each pair of neighbours, and starts a new datagram at `false`.
         let mut datagram_bytes = 0;

@@ -173,7 +173,7 @@ impl MemberTracker {
             );
         }
 
-        self.local.identity.set(me);
+        *self.local.identity.lock() = me;
         // The signed record proves the new generation to other nodes.
         self.publisher.update_record(|record| {
             record.incarnation = record.incarnation.max(me.generation);

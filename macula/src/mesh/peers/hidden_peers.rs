@@ -167,7 +167,7 @@ impl HiddenPeers {
     fn send_metrics(&self, link: &Arc<PeerLink>) {
         let now = Instant::now().into_std();
         let reports =
-            self.cluster.state().load_reports_mut().batch(MAX_REPORTS_BYTES, now, &mut rand::rng());
+            self.cluster.state().load_reports.batch(MAX_REPORTS_BYTES, now, &mut rand::rng());
         let reports = encode_batch(&reports).unwrap_or_default();
         // Send the broadcast facts first, so that they usually arrive before the load reports.
         self.directory.send_broadcasts(link);

@@ -71,11 +71,6 @@ impl DeadlineBudget {
         *self = Self::fixed(self.deadline + UNLIMITED);
     }
 
-    /// Sets a fixed deadline that cannot be extended.
-    pub(crate) fn set_fixed(&mut self, deadline: Instant) {
-        *self = Self::fixed(deadline);
-    }
-
     /// The current deadline.
     #[inline]
     pub fn deadline(&self) -> Instant {

@@ -11,8 +11,7 @@ use std::io::{self, IoSliceMut};
 use std::net::{SocketAddr, SocketAddrV4, SocketAddrV6};
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, ready};
 
 use nebula_util::discard::Discard as _;
@@ -45,9 +44,6 @@ pub(crate) struct RelaySocket {
     pub(crate) probes: Mutex<PendingProbes>,
     received: ReceivedPacketQueue,
     forwarded: TrafficCounter,
-    /// Packets not forwarded, because the sender was unknown or exceeded its rate limit, the
-    /// destination was not connected, or the OS send buffer was full.
-    dropped: AtomicU64,
     /// Notified when a node's source address changes, or when packets arrive for an unconnected
     /// node.
     pub(crate) table_changed: Notify,
@@ -70,14 +66,13 @@ impl RelaySocket {
             probes: Mutex::default(),
             received: ReceivedPacketQueue::default(),
             forwarded: TrafficCounter::default(),
-            dropped: AtomicU64::new(0),
             table_changed: Notify::new(),
         })
     }
 
-    /// The forwarded traffic, and the number of dropped packets.
-    pub(crate) fn traffic(&self) -> (TrafficCount, u64) {
-        (self.forwarded.total(), self.dropped.load(Relaxed))
+    /// The forwarded traffic.
+    pub(crate) fn traffic(&self) -> TrafficCount {
+        self.forwarded.total()
     }
 
     /// Requests this node's externally observed address from the node at `relay`. Only relays
@@ -204,7 +199,6 @@ impl RelaySocket {
     fn forward(&self, packets: &mut [u8], info: &RecvMeta, link: LinkToken, to: NodeIdPrefix) {
         let Some(bytes_per_second) = self.bytes_per_second else { return };
         let stride = info.stride.max(1);
-        let count = packets.len().div_ceil(stride);
         let forwarding = {
             let mut table = self.table.lock();
             if table.flag_if_rebound(link, info.addr) {
@@ -215,27 +209,19 @@ impl RelaySocket {
         let (addr, header) = match forwarding {
             Forwarding::To { addr, link, from } => (addr, frame::from_relay(link, from)),
             Forwarding::NoRoute => {
-                self.dropped.fetch_add(count as u64, Relaxed);
                 self.table_changed.notify_one();
                 return self.send_frame(sender_addr(info), &RelayFrame::NoRoute { link, to });
             }
-            Forwarding::Drop => {
-                self.dropped.fetch_add(count as u64, Relaxed);
-                return;
-            }
+            Forwarding::Drop => return,
         };
         for packet in packets.chunks_mut(stride) {
             packet.iter_mut().zip(header).for_each(|(to, from)| *to = from);
         }
         for batch in packets.chunks(stride * self.udp.max_transmit_segments().max(1)) {
             let segment_size = (batch.len() > stride).then_some(stride);
-            match self.send(addr, batch, segment_size, info.ecn) {
-                Ok(()) => batch.chunks(stride).for_each(|packet| self.forwarded.add(packet.len())),
-                // The OS send buffer is full.
-                Err(_) => {
-                    let lost = batch.len().div_ceil(stride) as u64;
-                    self.dropped.fetch_add(lost, Relaxed);
-                }
+            // If the OS send buffer is full, the batch is lost.
+            if self.send(addr, batch, segment_size, info.ecn).is_ok() {
+                batch.chunks(stride).for_each(|packet| self.forwarded.add(packet.len()));
             }
         }
     }

@@ -10,23 +10,12 @@ use crate::trust::files::folder::{MAX_FILE_BYTES, invalid, read_bytes};
 const POLICY_FILE: &str = "policy.toml";
 
 impl PolicyStatus {
-    /// Validates a policy file of at most 256 KiB, as a node would.
-    ///
-    /// ```no_run
-    /// let policy = macula::trust::PolicyStatus::read("policy.toml")?;
-    /// println!("{} {}", policy.mode, policy.fingerprint);
-    /// # Ok::<(), macula::trust::TrustError>(())
-    /// ```
+    /// Validates a policy file of at most 256 KiB, as a node would. Also describes the rules that
+    /// can never match, by themselves or in a cluster with these services.
     ///
     /// # Errors
     ///
     /// The file cannot be read, or is invalid. In that case the error names the line.
-    pub fn read(path: impl AsRef<Path>) -> Result<Self, TrustError> {
-        Self::read_with_flaws(path, &[]).map(|(status, _)| status)
-    }
-
-    /// Like [`read`](Self::read), and also describes the rules that can never match, by themselves or
-    /// in a cluster with these services.
     pub fn read_with_flaws(
         path: impl AsRef<Path>,
         services: &[&ServiceRecord],

@@ -14,7 +14,8 @@ use crate::fixture::{Price, Shelf, StockClient, with_shop_releases};
 #[test]
 fn policy_keeps_its_fingerprint() {
     for release in with_shop_releases(&["0.1.2", "0.1.3"]) {
-        let status = PolicyStatus::read(sample(&release, "policy.toml")).unwrap();
+        let (status, _) =
+            PolicyStatus::read_with_flaws(sample(&release, "policy.toml"), &[]).unwrap();
         let checked: serde_json::Value =
             serde_json::from_str(&read(&release, "policy.json")).unwrap();
         assert_eq!(status.mode, PolicyMode::Deny);
