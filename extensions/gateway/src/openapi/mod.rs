@@ -2,7 +2,6 @@
 
 mod event_schemas;
 mod operation;
-mod rust_types;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use nebula::nodes::{MethodDescription, ServiceDescription};
 use serde_json::{Map, Value, json};
 
-use super::rust_types::{is_optional, type_schema, value_type};
 use crate::response::is_failure;
 
 /// Placeholder for the `$ref` of the error schema, whose name is chosen last.
@@ -27,12 +26,10 @@ pub(crate) fn arguments(method: &MethodDescription) -> Value {
         return schemas.arguments.clone();
     }
     let properties =
-        method.arguments.iter().map(|argument| (argument.name.clone(), type_schema(&argument.ty)));
-    let required = method.arguments.iter().filter(|argument| !is_optional(&argument.ty));
+        method.arguments.iter().map(|argument| (argument.name.clone(), undescribed(&argument.ty)));
     json!({
         "type": "object",
         "properties": properties.collect::<Map<_, _>>(),
-        "required": required.map(|argument| &argument.name).collect::<Vec<_>>(),
         "additionalProperties": false,
     })
 }
@@ -40,8 +37,14 @@ pub(crate) fn arguments(method: &MethodDescription) -> Value {
 fn result(method: &MethodDescription) -> Value {
     match &method.schemas {
         Some(schemas) => schemas.returns.clone(),
-        None => type_schema(value_type(&method.returns)),
+        None => undescribed(&method.returns),
     }
+}
+
+/// Stands in for a schema that the node has omitted. It accepts any value, which the service
+/// validates.
+fn undescribed(rust_type: &str) -> Value {
+    json!({ "description": format!("Not described: `{rust_type}`") })
 }
 
 /// The operation for a method. Without a description, it accepts and returns any value.
