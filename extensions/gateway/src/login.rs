@@ -34,12 +34,8 @@ pub struct Login(Scheme);
 #[derive(Clone, Debug)]
 enum Scheme {
     Bearer,
-    Basic,
-    /// A secret in the header or cookie with this name.
-    ApiKey {
-        location: &'static str,
-        name: String,
-    },
+    /// A secret in the header with this name.
+    ApiKey(String),
     OAuth {
         issuer: String,
         public_url: String,
@@ -60,19 +56,9 @@ impl Login {
         Self(Scheme::Bearer)
     }
 
-    /// A user name and a password (RFC 7617). Browsers prompt for them after a 401.
-    pub fn basic() -> Self {
-        Self(Scheme::Basic)
-    }
-
     /// An API key in this header, such as `x-api-key`.
     pub fn header(name: impl Into<String>) -> Self {
-        Self(Scheme::ApiKey { location: "header", name: name.into() })
-    }
-
-    /// A session in the cookie with this name.
-    pub fn cookie(name: impl Into<String>) -> Self {
-        Self(Scheme::ApiKey { location: "cookie", name: name.into() })
+        Self(Scheme::ApiKey(name.into()))
     }
 
     /// A bearer token from the OAuth authorization server `issuer`, with these scopes.
@@ -113,9 +99,8 @@ impl Login {
     pub(crate) fn security_scheme(&self) -> (&'static str, Value) {
         match &self.0 {
             Scheme::Bearer => ("bearer", json!({ "type": "http", "scheme": "bearer" })),
-            Scheme::Basic => ("basic", json!({ "type": "http", "scheme": "basic" })),
-            Scheme::ApiKey { location, name } => {
-                ("apiKey", json!({ "type": "apiKey", "in": location, "name": name }))
+            Scheme::ApiKey(name) => {
+                ("apiKey", json!({ "type": "apiKey", "in": "header", "name": name }))
             }
             // The type `oauth2` would need the issuer's endpoints, which only the issuer knows.
             Scheme::OAuth { issuer, .. } => {
@@ -150,9 +135,8 @@ impl Login {
     fn challenge(&self, path: &str, credentials: Credentials) -> String {
         match &self.0 {
             Scheme::Bearer => r#"Bearer realm="api""#.to_owned(),
-            Scheme::Basic => r#"Basic realm="api", charset="UTF-8""#.to_owned(),
-            // No scheme is registered for these, but RFC 9110 requires a challenge.
-            Scheme::ApiKey { .. } => r#"ApiKey realm="api""#.to_owned(),
+            // No scheme is registered for API keys, but RFC 9110 requires a challenge.
+            Scheme::ApiKey(_) => r#"ApiKey realm="api""#.to_owned(),
             Scheme::OAuth { public_url, scopes, .. } => {
                 let mut text =
                     format!(r#"Bearer resource_metadata="{public_url}{METADATA_PATH}{path}""#);

@@ -13,7 +13,7 @@ use serde_json::{Map, Value};
 /// # fn example(node: &nebula::Node) {
 /// let app = Gateway::new(node)
 ///     .tool(Tool::new("Orders", "find").name("find_order").read_only())
-///     .tool(Tool::new("Orders", "place").title("Place an order").destructive(false))
+///     .tool(Tool::new("Orders", "place").destructive(false))
 ///     .router();
 /// # }
 /// ```
@@ -23,11 +23,8 @@ pub struct Tool {
     pub(super) service: String,
     pub(super) method: String,
     pub(super) name: Option<String>,
-    pub(super) title: Option<String>,
-    pub(super) description: Option<String>,
     read_only: Option<bool>,
     destructive: Option<bool>,
-    open_world: Option<bool>,
 }
 
 impl Tool {
@@ -37,11 +34,8 @@ impl Tool {
             service: service.into(),
             method: method.into(),
             name: None,
-            title: None,
-            description: None,
             read_only: None,
             destructive: None,
-            open_world: None,
         }
     }
 
@@ -53,18 +47,6 @@ impl Tool {
     /// These rules exist because many model APIs accept no other names.
     pub fn name(mut self, name: impl Into<String>) -> Self {
         self.name = Some(name.into());
-        self
-    }
-
-    /// Sets the name that a host shows to its user. Defaults to `Service.method`.
-    pub fn title(mut self, title: impl Into<String>) -> Self {
-        self.title = Some(title.into());
-        self
-    }
-
-    /// Sets the text by which the model chooses the tool. Defaults to the method's doc comment.
-    pub fn description(mut self, description: impl Into<String>) -> Self {
-        self.description = Some(description.into());
         self
     }
 
@@ -83,13 +65,6 @@ impl Tool {
         self
     }
 
-    /// Hints whether the tool reaches outside your system, as a web search does. Hosts assume so by
-    /// default.
-    pub fn open_world(mut self, is_open: bool) -> Self {
-        self.open_world = Some(is_open);
-        self
-    }
-
     /// The service and the method.
     pub(crate) fn key(&self) -> (String, String) {
         (self.service.clone(), self.method.clone())
@@ -97,11 +72,7 @@ impl Tool {
 
     /// The annotations that were set.
     pub(super) fn hints(&self) -> Map<String, Value> {
-        let hints = [
-            ("readOnlyHint", self.read_only),
-            ("destructiveHint", self.destructive),
-            ("openWorldHint", self.open_world),
-        ];
+        let hints = [("readOnlyHint", self.read_only), ("destructiveHint", self.destructive)];
         hints.into_iter().filter_map(|(name, hint)| Some((name.into(), hint?.into()))).collect()
     }
 }

@@ -51,7 +51,7 @@ pub(super) fn definition(
     request: &AuthorizedRequest,
     settings: &ApiSettings,
 ) -> Value {
-    let title = tool.title.clone().unwrap_or_else(|| format!("{}.{}", tool.service, tool.method));
+    let title = format!("{}.{}", tool.service, tool.method);
     let docs = match description {
         Some((_, method)) if method.docs.is_empty() => &title,
         Some((_, method)) => &*method.docs,
@@ -60,7 +60,7 @@ pub(super) fn definition(
     let mut definition = json!({
         "name": name,
         "title": title,
-        "description": tool.description.as_deref().unwrap_or(docs),
+        "description": docs,
         "inputSchema": { "type": "object" },
         "annotations": tool.hints(),
     });

@@ -346,23 +346,17 @@ async fn tool_has_its_name_and_hints_and_the_server_its_version() {
     let nodes = Nodes::start().await;
     let gateway = Gateway::new(&nodes.gateway)
         .version("3.1.4")
-        .tool(Tool::new("Bank", "show").name("show account").title("Show").read_only())
-        .tool(Tool::new("Bank", "pay").description("Pays.").destructive(false).open_world(false))
+        .tool(Tool::new("Bank", "show").name("show account").read_only())
+        .tool(Tool::new("Bank", "pay").destructive(false))
         .tool(Tool::new("Later", "drop").destructive(true));
     let app = gateway.expose_tools("Bank", ["show"]).router();
     let listed = list(&app).await;
     assert_eq!(listed["_meta"]["io.modelcontextprotocol/serverInfo"]["version"], "3.1.4");
     let [pay, later, show] = &listed["tools"].as_array().unwrap()[..] else { panic!("{listed}") };
-    assert_eq!(
-        [&show["name"], &show["title"], &pay["description"]],
-        ["show_account", "Show", "Pays."]
-    );
+    assert_eq!([&show["name"], &show["title"]], ["show_account", "Bank.show"]);
     let hints = json!({ "readOnlyHint": true, "destructiveHint": false, "idempotentHint": true });
     assert_eq!(show["annotations"], hints);
-    assert_eq!(
-        [&pay["annotations"]["destructiveHint"], &pay["annotations"]["openWorldHint"]],
-        [false; 2]
-    );
+    assert_eq!(pay["annotations"]["destructiveHint"], false);
     assert_eq!(later["annotations"], json!({ "readOnlyHint": false, "destructiveHint": true }));
     let arguments = json!({ "account": { "cents": 1 } });
     assert_eq!(call(&app, &[], "show_account", arguments).await["result"]["cents"], 1);

@@ -51,11 +51,9 @@ async fn each_401_has_a_challenge_and_the_document_has_the_scheme() {
     let node = cluster.node("server").serve(Locked).start().await;
     let bearer = json!({ "bearer": { "type": "http", "scheme": "bearer" } });
     let key = json!({ "apiKey": { "type": "apiKey", "in": "header", "name": "x-key" } });
-    let basic = json!({ "basic": { "type": "http", "scheme": "basic" } });
     for (login, scheme, schemes, security) in [
         (None, "Bearer ", bearer, json!([{ "bearer": [] }, {}])),
         (Some(Login::header("x-key")), "ApiKey ", key, json!([{ "apiKey": [] }])),
-        (Some(Login::basic()), "Basic ", basic, json!([{ "basic": [] }])),
     ] {
         let gateway = gateway(&node).caller(nobody).origins(["http://localhost"]);
         let app = login.into_iter().fold(gateway, Gateway::login).router();
