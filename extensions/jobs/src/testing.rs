@@ -26,7 +26,6 @@
 //!
 //! let job = store.assert_enqueued(mail.send("ada".into()));
 //! assert_eq!(job.due_ms - job.added_ms, 3_600_000);
-//! store.assert_not_enqueued(mail.send("bob".into()));
 //! # Ok(())
 //! # }
 //! ```
@@ -39,14 +38,11 @@ use nebula::call::{Idempotent, KEY_HEADER, StoreError, StoredCall};
 use nebula::codec::{self, Format};
 use nebula::extend::util::Mutex;
 use nebula::{Call, Node};
-use serde::de::DeserializeOwned;
 
 use crate::admin::{Job, JobState};
 use crate::handle::builder::{Backend, JobsBuilder};
 use crate::store::memory::SharedTable;
 use crate::store::memory::table::Table;
-use crate::store::transaction::{Driver, Transaction};
-use crate::store::types::TransactionId;
 
 const STALL_TIMEOUT: Duration = Duration::from_secs(300);
 /// A job also changes its state as time passes, which no event reports.
@@ -64,21 +60,6 @@ pub struct EnqueuedJob {
     pub job: Job,
     /// The job's call.
     pub call: StoredCall,
-}
-
-impl EnqueuedJob {
-    /// Decodes the arguments into a struct whose fields are named after some or all of them.
-    ///
-    /// # Panics
-    ///
-    /// Panics if the arguments do not match `T`.
-    #[track_caller]
-    pub fn args<T: DeserializeOwned + serde::Serialize + Send + 'static>(&self) -> T {
-        match codec::decode(self.call.args(), Format::Cbor) {
-            Ok(args) => args,
-            Err(error) => panic!("cannot decode {}: {error}", describe(&self.call)),
-        }
-    }
 }
 
 impl MemoryStore {
@@ -103,11 +84,6 @@ impl MemoryStore {
         self.0.lock().now()
     }
 
-    /// Starts a transaction for [`within`](crate::AddJob::within).
-    pub fn begin(&self) -> MemoryTransaction {
-        MemoryTransaction { store: self.clone(), id: self.0.lock().begin() }
-    }
-
     /// Returns the stored jobs in any state, ordered by id. Completed jobs are deleted, so check
     /// what was enqueued before you start a runner.
     pub fn enqueued(&self) -> Vec<EnqueuedJob> {
@@ -120,7 +96,7 @@ impl MemoryStore {
     /// Returns the one stored job with the method, the arguments and the actor key of `call`.
     ///
     /// Arguments are compared in encoded form. For a `HashMap`, whose order varies, use
-    /// [`enqueued`](Self::enqueued) and [`EnqueuedJob::args`].
+    /// [`enqueued`](Self::enqueued).
     ///
     /// # Panics
     ///
@@ -130,20 +106,19 @@ impl MemoryStore {
     where
         StoredCall: TryFrom<Call<'c, M, T>, Error = StoreError>,
     {
-        self.assert_count(call.try_into(), 1).swap_remove(0)
-    }
-
-    /// The opposite of [`assert_enqueued`](Self::assert_enqueued).
-    ///
-    /// # Panics
-    ///
-    /// Panics if a job matches.
-    #[track_caller]
-    pub fn assert_not_enqueued<'c, M: Idempotent, T>(&self, call: Call<'c, M, T>)
-    where
-        StoredCall: TryFrom<Call<'c, M, T>, Error = StoreError>,
-    {
-        self.assert_count(call.try_into(), 0);
+        let call = StoredCall::try_from(call).expect("the expected call is invalid");
+        let all = self.enqueued();
+        let found =
+            all.iter().filter(|enqueued| comparison_key(&enqueued.call) == comparison_key(&call));
+        let found = Vec::from_iter(found);
+        assert!(
+            found.len() == 1,
+            "expected 1 of {}, but found {}; the store has [{}]",
+            describe(&call),
+            found.len(),
+            Vec::from_iter(all.iter().map(|enqueued| describe(&enqueued.call))).join(", ")
+        );
+        found[0].job.clone()
     }
 
     /// Waits until no job is running, retrying, or due and not paused. Scheduled jobs, including
@@ -169,23 +144,6 @@ impl MemoryStore {
             tokio::time::sleep(IDLE_POLL_INTERVAL).await;
         }
     }
-
-    #[track_caller]
-    fn assert_count(&self, call: Result<StoredCall, StoreError>, count: usize) -> Vec<Job> {
-        let call = call.expect("the expected call is invalid");
-        let all = self.enqueued();
-        let found =
-            all.iter().filter(|enqueued| comparison_key(&enqueued.call) == comparison_key(&call));
-        let found = Vec::from_iter(found.map(|enqueued| enqueued.job.clone()));
-        assert!(
-            found.len() == count,
-            "expected {count} of {}, but found {}; the store has [{}]",
-            describe(&call),
-            found.len(),
-            Vec::from_iter(all.iter().map(|enqueued| describe(&enqueued.call))).join(", ")
-        );
-        found
-    }
 }
 
 fn comparison_key(call: &StoredCall) -> (&str, &str, &[u8], Option<&str>) {
@@ -205,34 +163,5 @@ impl Default for MemoryStore {
 impl fmt::Debug for MemoryStore {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("MemoryStore").finish_non_exhaustive()
-    }
-}
-
-/// A transaction of a [`MemoryStore`]. Dropping it rolls it back.
-///
-/// If two open transactions use the same unique key, the second fails instead of waiting.
-#[derive(Debug)]
-#[must_use = "a transaction is rolled back unless it is committed"]
-pub struct MemoryTransaction {
-    store: MemoryStore,
-    id: TransactionId,
-}
-
-impl MemoryTransaction {
-    /// Stores the jobs that were enqueued within the transaction.
-    pub fn commit(self) {
-        self.store.0.lock().commit(self.id);
-    }
-}
-
-impl Drop for MemoryTransaction {
-    fn drop(&mut self) {
-        self.store.0.lock().roll_back(self.id);
-    }
-}
-
-impl<'a> From<&'a MemoryTransaction> for Transaction<'a> {
-    fn from(transaction: &'a MemoryTransaction) -> Self {
-        Self(Driver::Memory(&transaction.store.0, transaction.id))
     }
 }

@@ -13,16 +13,7 @@ use crate::store::types::{Inserted, NewJob, TransactionId};
 /// |---|---|
 /// | tokio-postgres | `.within(&transaction)`; `&*transaction` for that of a pool such as deadpool |
 /// | sqlx, with the feature `sqlx` | `.within(&mut transaction)`, or a `&mut PgConnection` |
-/// | `testing::MemoryStore` | `.within(&transaction)`, with the result of its `begin` |
-pub struct Transaction<'a>(pub(crate) Driver<'a>);
-
-pub(crate) enum Driver<'a> {
-    TokioPostgres(&'a tokio_postgres::Client),
-    #[cfg(feature = "sqlx")]
-    Sqlx(&'a mut sqlx::PgConnection),
-    #[cfg(feature = "testing")]
-    Memory(&'a super::memory::SharedTable, TransactionId),
-}
+pub struct Transaction<'a>(Executor<'a>);
 
 impl Transaction<'_> {
     pub(crate) async fn insert(
@@ -30,27 +21,11 @@ impl Transaction<'_> {
         store: &Store,
         jobs: &[&NewJob],
     ) -> Result<(Vec<Inserted>, TransactionId), JobsError> {
-        match (store, self.0) {
-            (Store::Postgres(store), Driver::TokioPostgres(client)) => {
-                store.insert_on(Executor::Client(client), jobs, None).await
-            }
-            #[cfg(feature = "sqlx")]
-            (Store::Postgres(store), Driver::Sqlx(connection)) => {
-                store.insert_on(Executor::Sqlx(connection), jobs, None).await
-            }
-            #[cfg(feature = "testing")]
-            (Store::Memory(table), Driver::Memory(owner, id))
-                if std::sync::Arc::ptr_eq(table, owner) =>
-            {
-                Ok((table.lock().stage(id, jobs)?, id))
-            }
-            #[cfg(feature = "testing")]
-            _ => Err(JobsError::Invalid(
-                "the transaction does not belong to the queue's store; for a queue in memory, \
-                 use `MemoryStore::begin`"
-                    .into(),
-            )),
-        }
+        let Some(store) = store.postgres() else {
+            let message = "cannot use `within` with a queue in memory; test with Postgres";
+            return Err(JobsError::Invalid(message.into()));
+        };
+        store.insert_on(self.0, jobs, None).await
     }
 }
 
@@ -63,21 +38,21 @@ impl<'a> From<&'a tokio_postgres::Transaction<'_>> for Transaction<'a> {
 /// For a client on which the application has started a transaction manually, with `begin`.
 impl<'a> From<&'a tokio_postgres::Client> for Transaction<'a> {
     fn from(client: &'a tokio_postgres::Client) -> Self {
-        Self(Driver::TokioPostgres(client))
+        Self(Executor::Client(client))
     }
 }
 
 #[cfg(feature = "sqlx")]
 impl<'a> From<&'a mut sqlx::Transaction<'_, sqlx::Postgres>> for Transaction<'a> {
     fn from(transaction: &'a mut sqlx::Transaction<'_, sqlx::Postgres>) -> Self {
-        Self(Driver::Sqlx(transaction))
+        Self(Executor::Sqlx(transaction))
     }
 }
 
 #[cfg(feature = "sqlx")]
 impl<'a> From<&'a mut sqlx::PgConnection> for Transaction<'a> {
     fn from(connection: &'a mut sqlx::PgConnection) -> Self {
-        Self(Driver::Sqlx(connection))
+        Self(Executor::Sqlx(connection))
     }
 }
 

@@ -141,7 +141,7 @@ async fn shutdown_waits_for_a_job_as_long_as_the_grace_period_allows() {
     jobs.add(timed.work("too long".into(), 300 * SECOND)).await.unwrap();
     sleep(SECOND).await;
     node.shutdown().await.unwrap();
-    store.assert_not_enqueued(timed.work("finishes".into(), 190 * SECOND));
+    assert_eq!(store.enqueued().len(), 1);
     assert_eq!(store.assert_enqueued(timed.work("too long".into(), 300 * SECOND)).attempts, 0);
 }
 
@@ -237,33 +237,6 @@ async fn schedule_makes_up_for_a_time_during_a_run_and_follows_daylight_saving()
     sleep(60 * SECOND).await;
     assert_eq!(timer.starts("nightly"), 1);
     assert_eq!(store.assert_enqueued(nightly()).due_ms, (1_806_195_600 + 47 * 1800) * 1000);
-}
-
-#[tokio::test(start_paused = true)]
-async fn transaction_in_memory_stores_its_jobs_and_unique_keys_only_on_commit() {
-    #[derive(serde::Deserialize, serde::Serialize)]
-    struct Args {
-        name: String,
-    }
-
-    let (mut cluster, store, timer) = (Cluster::new(1), MemoryStore::new(), Timer::default());
-    let node = cluster.node("node").serve(timer.clone()).start().await;
-    let (jobs, timed) = (store.connect(&node).await.unwrap(), TimedClient::new(&node));
-    let add = |name: &str| jobs.add(timed.work(name.into(), SECOND)).unique("k");
-    add("rolled back").within(&store.begin()).await.unwrap();
-    let transaction = store.begin();
-    let id = add("committed").within(&transaction).await.unwrap();
-    assert!(store.enqueued().is_empty());
-    let commit = async {
-        sleep(SECOND).await;
-        transaction.commit();
-    };
-    assert_eq!(tokio::join!(add("duplicate"), commit).0, Ok(id));
-    assert_eq!(store.enqueued()[0].args::<Args>().name, "committed");
-    assert!(add("foreign").within(&MemoryStore::new().begin()).await.is_err());
-    jobs.run().await.unwrap();
-    store.until_idle().await;
-    assert_eq!(timer.starts("committed"), 1);
 }
 
 #[tokio::test(start_paused = true)]

@@ -13,7 +13,7 @@ use crate::error::JobsError;
 use crate::id::JobId;
 use crate::policy::limits::since_epoch;
 use crate::policy::schedule::{Schedule, ScheduleUpdate};
-use crate::store::types::{InsertKind, Inserted, LOCK_NOT_AVAILABLE, NewJob, Token, TransactionId};
+use crate::store::types::{InsertKind, Inserted, NewJob, Token, TransactionId};
 
 const MAX_LOG_ENTRIES: usize = 20;
 
@@ -39,8 +39,6 @@ pub(super) struct Row {
     pub(super) schedule: Option<Schedule>,
     pub(super) next_run: Option<SystemTime>,
     pub(super) indexed_due: Option<SystemTime>,
-    /// Whether an open transaction replaces the job.
-    is_locked: bool,
 }
 
 /// The method, priority, due time and id of a job that runners may claim.
@@ -70,7 +68,6 @@ impl Row {
             schedule: None,
             next_run: None,
             indexed_due: None,
-            is_locked: false,
         }
     }
 
@@ -94,7 +91,7 @@ impl Row {
     }
 
     pub(super) fn ready_key(&self) -> Option<ReadyKey> {
-        (self.is_first_for_key && !self.held && !self.failed && !self.is_locked)
+        (self.is_first_for_key && !self.held && !self.failed)
             .then(|| (self.job.method.as_str().into(), self.job.priority as i16, self.due, self.id))
     }
 }
@@ -106,13 +103,11 @@ pub(super) fn epoch_millis(time: SystemTime) -> i64 {
 struct UniqueKey {
     job: JobId,
     until: SystemTime,
-    transaction: TransactionId,
 }
 
 pub(crate) struct Table {
     started: (SystemTime, Instant),
     last_job: JobId,
-    last_transaction: TransactionId,
     pub(super) rows: BTreeMap<JobId, Row>,
     pub(super) ready: BTreeSet<ReadyKey>,
     /// The unclaimed jobs in `ready` whose last attempt, if any, a node has accepted.
@@ -124,7 +119,6 @@ pub(crate) struct Table {
     by_ordering_key: BTreeMap<String, BTreeSet<JobId>>,
     /// By method and key.
     unique_keys: BTreeMap<(String, String), UniqueKey>,
-    uncommitted: BTreeMap<TransactionId, Vec<Row>>,
 }
 
 impl Table {
@@ -133,7 +127,6 @@ impl Table {
         Self {
             started: (time, Instant::now()),
             last_job: 0,
-            last_transaction: 0,
             rows: BTreeMap::new(),
             ready: BTreeSet::new(),
             not_rejected: BTreeSet::new(),
@@ -142,7 +135,6 @@ impl Table {
             paused: BTreeSet::new(),
             by_ordering_key: BTreeMap::new(),
             unique_keys: BTreeMap::new(),
-            uncommitted: BTreeMap::new(),
         }
     }
 
@@ -198,114 +190,61 @@ impl Table {
         }
     }
 
-    pub(crate) fn begin(&mut self) -> TransactionId {
-        self.last_transaction += 1;
-        self.uncommitted.insert(self.last_transaction, Vec::new());
-        self.last_transaction
-    }
-
-    pub(crate) fn stage(
-        &mut self,
-        transaction: TransactionId,
-        jobs: &[&NewJob],
-    ) -> Result<Vec<Inserted>, JobsError> {
-        let unique_key = |job: &NewJob| Some((job.method.clone(), job.unique_key.clone()?));
-        let holders = jobs.iter().filter_map(|job| self.unique_keys.get(&unique_key(job)?));
-        let mut other_transactions =
-            holders.map(|key| key.transaction).filter(|other| *other != transaction);
-        if other_transactions.any(|other| self.uncommitted.contains_key(&other)) {
-            let message = "an open transaction has enqueued a job with the same unique key".into();
-            return Err(JobsError::Refused { code: LOCK_NOT_AVAILABLE.into(), message });
-        }
-
-        let now = self.now();
-        let stage = |job: &&NewJob| {
-            let existing =
-                unique_key(job).and_then(|key| self.unique_keys.get(&key)).filter(|key| {
-                    key.transaction == transaction
-                        || key.until > now
-                        || self.rows.contains_key(&key.job)
-                });
-            let existing = existing.map(|key| key.job);
-            if let Some(id) = existing.filter(|_| !job.is_debounced) {
-                return Inserted { id, is_new: false };
-            }
-
-            // A debounced job takes the id of a job that is waiting.
-            let is_replaceable = |row: &Row| row.token.is_none() && !row.held && !row.failed;
-            let replaced = existing.filter(|id| self.rows.get(id).is_none_or(is_replaceable));
-            let id = replaced.unwrap_or_else(|| {
-                self.last_job += 1;
-                self.last_job
-            });
-            self.update(id, |row| row.is_locked = true);
-
-            let until = now + job.unique_for;
-            let reservation = UniqueKey { job: id, until, transaction };
-            self.unique_keys.extend(unique_key(job).map(|key| (key, reservation)));
-            self.uncommitted.entry(transaction).or_default().push(Row::new(id, job, now));
-            Inserted { id, is_new: replaced.is_none() }
-        };
-        Ok(jobs.iter().map(stage).collect())
-    }
-
-    pub(crate) fn commit(&mut self, transaction: TransactionId) {
-        for mut row in self.uncommitted.remove(&transaction).unwrap_or_default() {
-            if let Some(replaced) = self.take(row.id) {
-                let due = replaced.lease.unwrap_or(row.due).max(row.due);
-                row = Row {
-                    job: row.job,
-                    due,
-                    attempts: 0,
-                    rejected_since: None,
-                    is_locked: false,
-                    ..replaced
-                };
-            }
-
-            if let Some(key) = &row.job.ordering_key {
-                let waiting = self.by_ordering_key.entry(key.clone()).or_default();
-                row.is_first_for_key = waiting.is_empty();
-                waiting.insert(row.id);
-            }
-            self.put(row);
-        }
-    }
-
-    pub(crate) fn roll_back(&mut self, transaction: TransactionId) {
-        for Row { id, job, .. } in self.uncommitted.remove(&transaction).unwrap_or_default() {
-            let is_stored = self.update(id, |row| row.is_locked = false).is_some();
-            if let Some(key) = job.unique_key.filter(|_| !is_stored) {
-                self.unique_keys.remove(&(job.method, key));
-            }
-        }
-    }
-
     pub(crate) fn insert(
         &mut self,
         _: InsertKind,
         jobs: &[&NewJob],
     ) -> Result<Vec<Inserted>, JobsError> {
-        let transaction = self.begin();
-        let inserted = self.stage(transaction, jobs);
-        self.commit(transaction);
-        inserted
+        let now = self.now();
+        Ok(jobs.iter().map(|job| self.insert_job(job, now)).collect())
     }
 
+    fn insert_job(&mut self, job: &NewJob, now: SystemTime) -> Inserted {
+        let unique_key = job.unique_key.clone().map(|key| (job.method.clone(), key));
+        let existing = unique_key
+            .as_ref()
+            .and_then(|key| self.unique_keys.get(key))
+            .filter(|key| key.until > now || self.rows.contains_key(&key.job))
+            .map(|key| key.job);
+        if let Some(id) = existing.filter(|_| !job.is_debounced) {
+            return Inserted { id, is_new: false };
+        }
+
+        // A debounced job takes the id of a job that is waiting.
+        let is_replaceable = |row: &Row| row.token.is_none() && !row.held && !row.failed;
+        let replaced = existing.filter(|id| self.rows.get(id).is_none_or(is_replaceable));
+        let id = replaced.unwrap_or_else(|| {
+            self.last_job += 1;
+            self.last_job
+        });
+        let reservation = UniqueKey { job: id, until: now + job.unique_for };
+        self.unique_keys.extend(unique_key.map(|key| (key, reservation)));
+
+        let mut row = Row::new(id, job, now);
+        if let Some(waiting) = self.take(id) {
+            let due = waiting.lease.unwrap_or(row.due).max(row.due);
+            row = Row { job: row.job, due, attempts: 0, rejected_since: None, ..waiting };
+        }
+        if let Some(key) = &job.ordering_key {
+            let waiting = self.by_ordering_key.entry(key.clone()).or_default();
+            row.is_first_for_key = waiting.is_empty();
+            waiting.insert(id);
+        }
+        self.put(row);
+        Inserted { id, is_new: replaced.is_none() }
+    }
+
+    /// The store has no transactions, so none is open.
     pub(crate) fn finished_transactions(
         &self,
         transactions: &[TransactionId],
     ) -> Result<Vec<TransactionId>, JobsError> {
-        Ok(transactions.iter().copied().filter(|id| !self.uncommitted.contains_key(id)).collect())
+        Ok(transactions.to_vec())
     }
 
     pub(crate) fn purge_unique_keys(&mut self) -> Result<bool, JobsError> {
         let now = self.now();
-        self.unique_keys.retain(|_, key| {
-            key.until > now
-                || self.rows.contains_key(&key.job)
-                || self.uncommitted.contains_key(&key.transaction)
-        });
+        self.unique_keys.retain(|_, key| key.until > now || self.rows.contains_key(&key.job));
         Ok(false)
     }
 
