@@ -3,10 +3,11 @@
 use std::fmt;
 use std::time::{Duration, SystemTime};
 
+use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use nebula::call::KEY_HEADER;
 
-use super::bulk::AddJobs;
+use super::bulk::insert;
 use super::draft::JobDraft;
 use crate::enqueue::outcome::AddOutcome;
 use crate::error::JobsError;
@@ -15,7 +16,7 @@ use crate::policy::limits::{check_name, clamp_to_millis};
 use crate::policy::priority::Priority;
 use crate::queue::Queue;
 use crate::store::transaction::Transaction;
-use crate::store::types::NewJob;
+use crate::store::types::{Inserted, NewJob};
 
 const DEFAULT_UNIQUE_FOR: Duration = Duration::from_secs(600);
 
@@ -23,20 +24,17 @@ const DEFAULT_UNIQUE_FOR: Duration = Duration::from_secs(600);
 #[derive(Clone, Copy, Eq, PartialEq)]
 enum Uniqueness {
     PerMethod,
-    PerActor,
     Debounced,
 }
 
 impl Uniqueness {
-    /// The key as it is stored. A control character sets the scoped keys apart from the others.
+    /// The key as it is stored. A control character sets the debounce keys apart from the others.
     fn stored_key(self, key: String, actor: &str) -> String {
-        let kind = match self {
-            Self::PerMethod => return key,
-            Self::PerActor => "actor",
-            Self::Debounced => "debounce",
-        };
-        // An actor key may contain NUL bytes, which Postgres rejects.
-        format!("\x1f{kind} '{}' {key}", actor.as_bytes().escape_ascii())
+        match self {
+            Self::PerMethod => key,
+            // An actor key may contain NUL bytes, which Postgres rejects.
+            Self::Debounced => format!("\x1fdebounce '{}' {key}", actor.as_bytes().escape_ascii()),
+        }
     }
 }
 
@@ -108,27 +106,10 @@ impl<'a> AddJob<'a> {
     /// [deleted](crate::admin::Change::Delete). If an open transaction has taken the key, `add`
     /// waits up to 10 s for it, or as long as it takes with [`within`](Self::within).
     ///
-    /// Tenants share the keys, except with [`unique_by_header`](crate::JobsBuilder::unique_by_header).
+    /// Actors share the keys, and so do tenants, except with
+    /// [`unique_by_header`](crate::JobsBuilder::unique_by_header).
     pub fn unique(mut self, key: impl Into<String>) -> Self {
         self.unique_key = Some((Uniqueness::PerMethod, key.into()));
-        self
-    }
-
-    /// Like [`unique`](Self::unique), but each actor of a keyed service has its own keys.
-    ///
-    /// ```no_run
-    /// # use nebula::prelude::*;
-    /// # #[service(global, keyed)]
-    /// # pub trait Doc { #[api(idempotent)] async fn reindex(&mut self); }
-    /// # async fn example(jobs: nebula_jobs::Jobs, docs: DocClient) -> nebula::Result<()> {
-    /// for doc in ["a", "b", "a"] {
-    ///     jobs.add(docs.key(doc).reindex()).unique_per_actor("reindex").await?; // two jobs
-    /// }
-    /// # Ok(())
-    /// # }
-    /// ```
-    pub fn unique_per_actor(mut self, key: impl Into<String>) -> Self {
-        self.unique_key = Some((Uniqueness::PerActor, key.into()));
         self
     }
 
@@ -223,13 +204,24 @@ impl<'a> AddJob<'a> {
     ///
     /// If the future is dropped, the job is stored either completely or not at all.
     pub async fn outcome(self) -> Result<AddOutcome, JobsError> {
-        only(self.into_bulk()?.outcomes().await?)
+        let queue = self.queue;
+        let Inserted { id, is_new } = self.store().boxed().await?;
+        if is_new {
+            return Ok(AddOutcome::Added(id));
+        }
+
+        // Any other error would promise that the insert had no effect.
+        let has_failed = queue.store.has_failed(id).boxed().await.map_err(|error| {
+            JobsError::Unconfirmed(format!("cannot look up the earlier job: {error}"))
+        })?;
+        Ok(if has_failed { AddOutcome::DuplicateOfFailed(id) } else { AddOutcome::Duplicate(id) })
     }
 
-    fn into_bulk(self) -> Result<AddJobs<'a>, JobsError> {
+    async fn store(self) -> Result<Inserted, JobsError> {
         let queue = self.queue;
         let (job, transaction) = self.encode()?;
-        Ok(AddJobs { queue, jobs: Ok(vec![job]), transaction })
+        let inserted = insert(queue, vec![job], transaction).await?.pop();
+        inserted.ok_or_else(|| JobsError::Unconfirmed("the statement returned no job id".into()))
     }
 
     pub(super) fn encode(self) -> Result<(NewJob, Option<Transaction<'a>>), JobsError> {
@@ -263,12 +255,8 @@ impl<'a> IntoFuture for AddJob<'a> {
     type IntoFuture = BoxFuture<'a, Self::Output>;
 
     fn into_future(self) -> Self::IntoFuture {
-        Box::pin(async move { only(self.into_bulk()?.await?) })
+        Box::pin(async move { Ok(self.store().await?.id) })
     }
-}
-
-fn only<T>(mut results: Vec<T>) -> Result<T, JobsError> {
-    results.pop().ok_or_else(|| JobsError::Unconfirmed("the statement returned no job id".into()))
 }
 
 impl fmt::Debug for AddJob<'_> {

@@ -7,7 +7,6 @@ use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 
 use super::add::AddJob;
-use super::outcome::{AddOutcome, outcomes};
 use crate::error::JobsError;
 use crate::id::JobId;
 use crate::queue::Queue;
@@ -27,9 +26,9 @@ const MAX_BULK_BYTES: usize = 64 << 20;
 /// If the future is dropped, either all jobs are stored or none.
 #[must_use = "jobs are not stored until they are awaited"]
 pub struct AddJobs<'a> {
-    pub(super) queue: &'a Queue,
-    pub(super) jobs: Result<Vec<NewJob>, JobsError>,
-    pub(super) transaction: Option<Transaction<'a>>,
+    queue: &'a Queue,
+    jobs: Result<Vec<NewJob>, JobsError>,
+    transaction: Option<Transaction<'a>>,
 }
 
 impl<'a> AddJobs<'a> {
@@ -62,16 +61,6 @@ impl<'a> AddJobs<'a> {
         self.transaction = Some(transaction.into());
         self
     }
-
-    /// Enqueues the jobs like `.await`, and returns the [outcome](AddJob::outcome) of each, in order.
-    ///
-    /// # Cancel safety
-    ///
-    /// If the future is dropped, either all jobs are stored or none.
-    pub async fn outcomes(self) -> Result<Vec<AddOutcome>, JobsError> {
-        let inserted = insert(self.queue, self.jobs?, self.transaction).boxed().await?;
-        outcomes(&self.queue.store, &inserted).boxed().await
-    }
 }
 
 impl<'a> IntoFuture for AddJobs<'a> {
@@ -86,7 +75,7 @@ impl<'a> IntoFuture for AddJobs<'a> {
     }
 }
 
-async fn insert(
+pub(super) async fn insert(
     queue: &Queue,
     jobs: Vec<NewJob>,
     transaction: Option<Transaction<'_>>,

@@ -76,8 +76,8 @@ operations! {
     fn counts() -> Vec<JobCount>;
     fn list(filter: &JobFilter) -> Vec<Job>;
     fn show(id: JobId) -> Option<StoredJob>;
-    /// Returns those of the jobs that have failed permanently.
-    fn failed_among(ids: &[JobId]) -> Vec<JobId>;
+    /// Returns whether the job exists and has failed permanently.
+    fn has_failed(id: JobId) -> bool;
     fn change(change: Change, ids: &[JobId]) -> Vec<JobId>;
     /// Returns whether this changed the method's state.
     fn set_paused(method: &str, is_paused: bool) -> bool;

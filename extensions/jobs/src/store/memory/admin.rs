@@ -64,9 +64,8 @@ impl Table {
         Ok(self.rows.get(&id).map(show))
     }
 
-    pub(crate) fn failed_among(&self, ids: &[JobId]) -> Result<Vec<JobId>, JobsError> {
-        let has_failed = |id: &JobId| self.rows.get(id).is_some_and(|row| row.failed);
-        Ok(ids.iter().copied().filter(has_failed).collect())
+    pub(crate) fn has_failed(&self, id: JobId) -> Result<bool, JobsError> {
+        Ok(self.rows.get(&id).is_some_and(|row| row.failed))
     }
 
     pub(crate) fn change(

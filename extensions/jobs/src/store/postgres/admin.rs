@@ -136,10 +136,10 @@ impl PostgresStore {
         Ok(rows.first().map(|first| (job_from_row(first), first.get("call"), log)))
     }
 
-    pub(crate) async fn failed_among(&self, ids: &[JobId]) -> Result<Vec<JobId>, JobsError> {
-        let sql = "select id from @.nebula_jobs where failed and id = any($1)";
-        let rows = self.admin_query(sql, &[(&ids, Type::INT8_ARRAY)]).await?;
-        Ok(rows.iter().map(|row| row.get(0)).collect())
+    pub(crate) async fn has_failed(&self, id: JobId) -> Result<bool, JobsError> {
+        let sql = "select id from @.nebula_jobs where failed and id = $1";
+        let rows = self.admin_query(sql, &[(&id, Type::INT8)]).await?;
+        Ok(!rows.is_empty())
     }
 
     pub(crate) async fn change(

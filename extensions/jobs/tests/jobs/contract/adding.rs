@@ -47,9 +47,9 @@ async fn outcome_reports_a_failed_job_that_holds_the_unique_key(store: Backend) 
     assert_eq!(add("a").outcome().await, Ok(DuplicateOfFailed(id)));
     assert_eq!(add("a").await, Ok(id));
 
-    let bulk = site.jobs.add_all(["b", "a", "b"].map(|key| add(key).after(HOUR))).outcomes().await;
+    let bulk = site.jobs.add_all(["b", "a", "b"].map(|key| add(key).after(HOUR))).await;
     let other = site.ids().await[1];
-    assert_eq!(bulk, Ok(vec![Added(other), DuplicateOfFailed(id), Duplicate(other)]));
+    assert_eq!(bulk, Ok(vec![other, id, other]));
     site.jobs.change(Change::Repeat, &[id]).await.unwrap();
     assert_eq!(add("a").outcome().await, Ok(Duplicate(id)));
 }

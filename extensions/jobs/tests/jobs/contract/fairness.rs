@@ -130,16 +130,15 @@ async fn only_a_permanent_error_of_a_loader_uses_attempts(store: Backend) {
     assert_eq!(outcomes(&site.job_in(unavailable, JobState::Retrying).await), ["refused"]);
 }
 
-async fn each_actor_has_its_own_unique_and_debounce_keys(store: Backend) {
+async fn actors_share_unique_keys_but_not_debounce_keys(store: Backend) {
     let site = store.queue().await;
     let docs = DocClient::new(&site.node);
     for key in ["a", "b", "a", "a' \0"] {
         let add = || site.jobs.add(docs.key(key).edit());
         add().unique("k").await.unwrap();
-        add().unique_per_actor("k").await.unwrap();
         add().debounce("k", HOUR).await.unwrap();
     }
-    assert_eq!(site.ids().await.len(), 1 + 3 + 3);
+    assert_eq!(site.ids().await.len(), 1 + 3);
 }
 
 async fn debounced_job_runs_with_the_newest_arguments_after_each_change(store: Backend) {
@@ -233,7 +232,7 @@ on_both_stores! {
     actors_and_tenants_share_a_single_slot,
     free_slot_goes_to_the_tenant_with_the_fewest_jobs_in_flight,
     only_a_permanent_error_of_a_loader_uses_attempts,
-    each_actor_has_its_own_unique_and_debounce_keys,
+    actors_share_unique_keys_but_not_debounce_keys,
     debounced_job_runs_with_the_newest_arguments_after_each_change,
     retries_of_a_failing_method_leave_slots_for_new_jobs,
     job_inherits_only_the_chosen_headers,

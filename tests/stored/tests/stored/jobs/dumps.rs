@@ -223,10 +223,6 @@ async fn jobs_of_format_4_keep_their_actors_tenants_and_debounce_keys() {
     assert_eq!(site.ids().await, [1, 2, 3, 4, 5]);
 
     // New jobs meet the stored keys only if those are still derived in the same way.
-    for (key, id) in [("ada", 3), ("bob", 4)] {
-        let account = ledger.key(key);
-        assert_eq!(jobs.add(account.book("again")).unique_per_actor("open").await, Ok(id));
-    }
     let ada = ledger.key("ada");
     assert_eq!(jobs.add(tasks.run("final")).debounce("report", Duration::ZERO).await, Ok(2));
     assert_eq!(jobs.add(ada.book("review")).debounce("audit", Duration::ZERO).await, Ok(5));

@@ -13,7 +13,6 @@ async fn drop_operations(jobs: &Jobs, shop: &ShopClient, cut: &Cut) {
     cut.run(jobs.add(shop.work(4)).unique("once")).await;
     let id = jobs.add(shop.work(4)).unique("once").await.unwrap();
     cut.run(jobs.add(shop.work(4)).unique("once").outcome()).await;
-    cut.run(jobs.add_all([jobs.add(shop.work(4)).unique("once")]).outcomes()).await;
     cut.run(jobs.every("report", MINUTE, shop.work(5))).await;
     cut.run(jobs.remove_recurring("report")).await;
     cut.run(jobs.pause("Shop.work")).await;
@@ -32,8 +31,7 @@ pub(super) fn rows() -> Vec<Case> {
     vec![
         row(
             "JobsBuilder AddJob AddJobs AddRecurring Jobs::remove_recurring Jobs::counts Jobs::list \
-             Jobs::show Jobs::change Jobs::pause Jobs::resume Jobs::paused AddJob::outcome \
-             AddJobs::outcomes",
+             Jobs::show Jobs::change Jobs::pause Jobs::resume Jobs::paused AddJob::outcome",
             async |w, cut| {
                 let store = MemoryStore::new();
                 let jobs = cut.next(async || store.connect(&w.web).await).await.unwrap();
