@@ -114,9 +114,9 @@ async fn subscribers_on_one_node_share_the_event() {
     let mut one = node.subscribe::<Message>().await.unwrap();
     let mut two = node.subscribe::<Message>().key("lobby").await.unwrap();
     node.publish(message("lobby", "hello")).await.unwrap();
-    let one = Received::into_arc(next(&mut one).await.unwrap());
-    let two = Received::into_arc(next(&mut two).await.unwrap());
-    assert!(Arc::ptr_eq(&one, &two));
+    let one = next(&mut one).await.unwrap();
+    let two = next(&mut two).await.unwrap();
+    assert!(std::ptr::eq::<Message>(&*one, &*two));
 }
 
 #[tokio::test(start_paused = true)]

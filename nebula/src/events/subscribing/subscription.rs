@@ -124,11 +124,6 @@ impl<E> Received<E> {
     pub fn trace(this: &Self) -> Option<TraceContext> {
         this.trace.as_deref().copied()
     }
-
-    /// The event, which other subscriptions of this node may share.
-    pub fn into_arc(this: Self) -> Arc<E> {
-        this.event
-    }
 }
 
 impl<E> Deref for Received<E> {

@@ -5,7 +5,6 @@
 //! stream ends. All tasks write to one channel, which `EventWatch` reads.
 
 use std::collections::BTreeSet;
-use std::fmt;
 use std::time::{Duration, SystemTime};
 
 use futures_util::{FutureExt as _, StreamExt as _};
@@ -52,8 +51,10 @@ pub struct WatchedEvent {
 }
 
 /// Copies of the events of one type: see [`Diagnostics::watch_events`](crate::extend::diagnostics::Diagnostics::watch_events).
+#[derive(Debug)]
 pub struct EventWatch(pub(crate) mpsc::Receiver<TapItem>);
 
+#[derive(Debug)]
 pub(crate) enum TapItem {
     Event(WatchedEvent),
     /// A publisher was not tapped for some time.
@@ -139,12 +140,6 @@ impl EventWatch {
                 None => return Ok(None),
             }
         }
-    }
-}
-
-impl fmt::Debug for EventWatch {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("EventWatch").finish_non_exhaustive()
     }
 }
 
