@@ -79,11 +79,6 @@ impl MemoryStore {
         JobsBuilder::new(node, Backend::Memory(Arc::clone(&self.0)))
     }
 
-    /// The time by the store's clock.
-    pub fn now(&self) -> SystemTime {
-        self.0.lock().now()
-    }
-
     /// Returns the stored jobs in any state, ordered by id. Completed jobs are deleted, so check
     /// what was enqueued before you start a runner.
     pub fn enqueued(&self) -> Vec<EnqueuedJob> {
