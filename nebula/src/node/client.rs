@@ -163,16 +163,4 @@ impl ClusterHandle<'_> {
     pub fn available_nodes(self, service: &str, method: &str) -> Vec<NodeRef> {
         self.0.with_call(service, method, |call| call.available_nodes())
     }
-
-    /// The sorted full names of the topology's nodes, live or not, that match the method's default
-    /// selector. If the method has no default selector, all nodes match. `service` and `method` are
-    /// wire names.
-    ///
-    /// Empty without a topology, and for methods whose attributes are unknown on this node.
-    pub fn configured_nodes(self, service: &str, method: &str) -> Vec<String> {
-        match self.0.contracts().find(service, method) {
-            Some(_) => self.0.with_call(service, method, |call| call.configured_nodes()),
-            None => Vec::new(),
-        }
-    }
 }

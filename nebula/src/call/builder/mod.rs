@@ -75,7 +75,7 @@ use crate::contract::payload::streams::SentToMany;
 /// | race a second node against a slow one | [`hedge`](Self::hedge), [`hedge_after`](Self::hedge_after) |
 /// | get the node and the headers of the reply | [`reply`](Self::reply) |
 /// | not wait for the reply | [`cast`](Self::cast) |
-/// | see where the call would go, without sending it | [`why`](Self::why), [`available_nodes`](Self::available_nodes), [`configured_nodes`](Self::configured_nodes), [`missing_nodes`](Self::missing_nodes) |
+/// | see where the call would go, without sending it | [`why`](Self::why), [`available_nodes`](Self::available_nodes), [`missing_nodes`](Self::missing_nodes) |
 ///
 /// # As a future
 ///

@@ -46,16 +46,6 @@ impl<M: Method, Targets> Call<'_, M, Targets> {
         self.spec.available_nodes()
     }
 
-    /// Returns the sorted full names of the topology's nodes that match the call, live or not.
-    /// These are the nodes that [`majority`](crate::call::majority) counts. A call without a
-    /// selector matches all declared nodes, and a replica set yields its members.
-    ///
-    /// Otherwise empty if this node has no topology, for a client without a node, and with a pick
-    /// closure.
-    pub fn configured_nodes(&self) -> Vec<String> {
-        self.spec.configured_nodes()
-    }
-
     /// Returns the nodes that a multicast call would list as
     /// [missing](crate::call::Replies::missing) now. Use it before a rollout, and with streams and
     /// [`first`](Self::first), whose results have no such list.
@@ -127,31 +117,6 @@ impl CallSpec<'_> {
             targets.coverage.missing.to_vec()
         };
         in_runtime(self.node(), find).boxed()
-    }
-
-    /// Returns the declared nodes that match, sorted by name.
-    pub(crate) fn configured_nodes(&self) -> Vec<String> {
-        let configured = self.inspect(|query, topology| {
-            let declared = |selector: &Selector| {
-                Some(topology?.configured(selector).into_iter().map(str::to_owned).collect())
-            };
-            match &query.plan.targets {
-                TargetFilter::AnyNode => declared(&Selector::any()),
-                TargetFilter::Selector(selector) => declared(selector),
-                TargetFilter::Node(id) => {
-                    let view = query.local_node.mesh.view();
-                    let name = &view.node(id)?.record.as_ref()?.name;
-                    topology?.contains(name).then(|| vec![name.clone()])
-                }
-                TargetFilter::Among(replicas) => {
-                    let mut names = Vec::from_iter(replicas.names.iter().map(ToString::to_string));
-                    names.sort_unstable();
-                    Some(names)
-                }
-                TargetFilter::Picked(_) | TargetFilter::PickPending(_) => None,
-            }
-        });
-        configured.flatten().unwrap_or_default()
     }
 
     /// Calls `inspect` with the call's provider query and the topology. Returns `None` for a client

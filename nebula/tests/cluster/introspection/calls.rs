@@ -1,4 +1,4 @@
-//! Tests `available_nodes`, `configured_nodes` and `why`, which examine a call without making it.
+//! Tests `available_nodes` and `why`, which examine a call without making it.
 
 use std::time::Duration;
 
@@ -45,22 +45,14 @@ async fn node_queries_by_method_name_follow_its_attributes_once_the_contract_is_
     let (web, [itself, ..]) = shop().await;
     let db = ["db2@h2", "db3@h3", "self@h1"];
     // No client or service of the contract exists here yet, so the attributes are unknown.
-    assert_eq!(web.cluster().configured_nodes("Shop", "put"), [""; 0]);
     assert_eq!(names(web.cluster().available_nodes("Shop", "pin")), db);
     ShopClient::new(&web);
     for node in [&web, &itself] {
-        // INT-01
-        assert_eq!(node.cluster().configured_nodes("Shop", "put"), db);
-        // INT-02
-        let all = ["db2@h2", "db3@h3", "self@h1", "web@h4"];
-        assert_eq!(node.cluster().configured_nodes("Shop", "any"), all);
         // INT-04
-        assert_eq!(node.cluster().configured_nodes("Shop", "pin"), ["db2@h2"]);
         assert_eq!(names(node.cluster().available_nodes("Shop", "pin")), ["db2@h2"]);
         assert_eq!(names(node.cluster().available_nodes("Shop", "any")), db);
-        // INT-03, INT-07
+        // INT-07
         for (service, method) in [("Shop", "shut"), ("Shot", "put"), ("", ""), ("Shop/put", "")] {
-            assert_eq!(node.cluster().configured_nodes(service, method), [""; 0]);
             assert_eq!(node.cluster().available_nodes(service, method), []);
             let why = node.why(service, method);
             assert_eq!((why.askable(), why.nodes().len()), (0, 4), "{why:#}");
@@ -69,7 +61,6 @@ async fn node_queries_by_method_name_follow_its_attributes_once_the_contract_is_
     // INT-05: calls and tools read the same list.
     let call = ShopClient::new(&web);
     let call = call.put();
-    assert_eq!(call.configured_nodes(), web.cluster().configured_nodes("Shop", "put"));
     assert_eq!(call.available_nodes(), web.cluster().available_nodes("Shop", "put"));
     assert_eq!(call.why(), web.why("Shop", "put"));
     assert_eq!(
@@ -84,33 +75,23 @@ async fn node_queries_by_method_name_follow_its_attributes_once_the_contract_is_
 }
 
 #[tokio::test(start_paused = true)]
-async fn available_and_configured_nodes_follow_the_most_specific_selector_of_a_call() {
+async fn available_nodes_follow_the_most_specific_selector_of_a_call() {
     let (web, [itself, db2, _]) = shop().await;
     let shop = ShopClient::new(&web);
-    let told = |call: &dyn Fn() -> (Vec<NodeRef>, Vec<String>)| {
-        let (available, configured) = call();
-        (names(available).join(" "), configured.join(" "))
-    };
-    macro_rules! told {
-        ($call:expr) => {
-            told(&|| ($call.available_nodes(), $call.configured_nodes()))
-        };
-    }
-    let pair = |available: &str, configured: &str| (available.to_owned(), configured.to_owned());
+    let available = |nodes| names(nodes).join(" ");
     // The order is attributes, client, call; the most specific selector wins.
     let db = "db2@h2 db3@h3 self@h1";
-    assert_eq!(told!(shop.put()), pair(db, db));
+    assert_eq!(available(shop.put().available_nodes()), db);
     let cached = shop.with(|options| options.on(tag("cache")));
-    assert_eq!(told!(cached.put()), pair("self@h1", "self@h1"));
-    assert_eq!(told!(cached.put().on(named("db3"))), pair("db3@h3", "db3@h3"));
-    assert_eq!(told!(shop.any().on(!tag("db"))), pair("", "web@h4"));
-    assert_eq!(told!(shop.any().on(Selector::any())), pair(db, "db2@h2 db3@h3 self@h1 web@h4"));
+    assert_eq!(available(cached.put().available_nodes()), "self@h1");
+    assert_eq!(available(cached.put().on(named("db3")).available_nodes()), "db3@h3");
+    assert_eq!(available(shop.any().on(!tag("db")).available_nodes()), "");
+    assert_eq!(available(shop.any().on(Selector::any()).available_nodes()), db);
     // A call to one node by its id.
-    assert_eq!(told!(shop.put().to(db2.id())), pair("db2@h2", "db2@h2"));
-    assert_eq!(told!(shop.put().to(web.id())), pair("", "web@h4"));
-    // With `pick`, these nodes are the closure's candidates. The closure is not called, and the
-    // list of configured nodes is empty.
-    assert_eq!(told!(shop.put().pick(|_| panic!("must not run"))), pair(db, ""));
+    assert_eq!(available(shop.put().to(db2.id()).available_nodes()), "db2@h2");
+    assert_eq!(available(shop.put().to(web.id()).available_nodes()), "");
+    // With `pick`, these nodes are the closure's candidates. The closure is not called.
+    assert_eq!(available(shop.put().pick(|_| panic!("must not run")).available_nodes()), db);
     // An invalid selector selects no node, as when the call is made.
     let senseless = shop.any().on(!tag("cahce"));
     assert_eq!(senseless.available_nodes(), []);
@@ -135,7 +116,6 @@ async fn available_and_configured_nodes_follow_the_most_specific_selector_of_a_c
     db2.mesh().drain();
     until("drained", || shop.pin().available_nodes().is_empty()).await;
     assert_eq!(reasons(&shop.pin().why())[0], ("db2@h2", "is shutting down"));
-    assert_eq!(shop.pin().configured_nodes(), ["db2@h2"]);
     drop(itself);
 }
 
@@ -157,9 +137,6 @@ async fn method_is_unavailable_until_a_node_serves_it() {
         shop.any().why().to_string(),
         "1 of 2 known nodes eligible for `Shop.any`: self@h1 (eligible), web (does not serve it)"
     );
-    // Without a topology, there are no configured nodes.
-    assert_eq!(shop.any().configured_nodes(), [""; 0]);
-    assert_eq!(web.cluster().configured_nodes("Shop", "any"), [""; 0]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -207,7 +184,6 @@ async fn non_global_service_is_available_only_locally() {
     let alone = PrivateClient::local(Counter);
     let call = alone.look();
     assert_eq!(names(call.available_nodes()), ["local"]);
-    assert_eq!(call.configured_nodes(), [""; 0]);
     assert_eq!(reasons(&call.why()), [("local", "can be asked")]);
     assert_eq!(call.await.unwrap(), 4);
 }
