@@ -26,8 +26,8 @@ use nebula_util::text::Safe;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::Key;
-use super::actors::{Actors, MailboxWaiter, WaitingCall, acquire_slot, not_hosted_here};
 use super::placement::claim::KeyClaim;
+use super::registry::{Actors, MailboxWaiter, WaitingCall, acquire_slot, not_hosted_here};
 use super::supervise::{Interruption, supervise};
 use super::turn::{ActiveActor, ActorKey, Turn};
 use super::waiting_cast::MIN_RETRY_DELAY;

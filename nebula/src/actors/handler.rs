@@ -21,7 +21,7 @@ use nebula_util::discard::Discard as _;
 use nebula_util::text::Safe;
 use tokio::time::{Instant, sleep_until};
 
-use super::actors::{Actors, CallAdmission};
+use super::registry::{Actors, CallAdmission};
 use super::supervise::{Interruption, in_scope, lock_lost};
 use super::turn::Turn;
 use crate::contract::context::{Context, outlive_caller};

@@ -8,7 +8,7 @@ use std::sync::{Arc, Weak};
 
 use tokio_util::sync::CancellationToken;
 
-use super::actors::Actors;
+use super::registry::Actors;
 use crate::contract::error::{Error, Result};
 use crate::locks::FencingToken;
 use crate::node::Node;

@@ -19,7 +19,6 @@
 // programs without keyed services.
 
 mod activation;
-pub(crate) mod actors;
 pub(crate) mod client;
 pub(crate) mod feature;
 mod handler;
@@ -28,6 +27,7 @@ pub(crate) mod logic;
 pub(crate) mod node;
 pub(crate) mod placement;
 mod plugin;
+pub(crate) mod registry;
 pub(crate) mod report;
 mod supervise;
 mod timer;

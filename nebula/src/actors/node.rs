@@ -15,10 +15,10 @@ use futures_util::future::BoxFuture;
 use nebula_util::sync::Mutex;
 use tokio::time::Instant;
 
-use crate::actors::actors::{Actors, CallAdmission, LoaderFn};
 use crate::actors::handler::KeyedHandler;
 use crate::actors::logic::table::Settings;
 use crate::actors::plugin::KeyedPlugin;
+use crate::actors::registry::{Actors, CallAdmission, LoaderFn};
 use crate::actors::turn::Turn;
 use crate::actors::{Key, LeaveReason};
 use crate::call::client::handle::Handle;

@@ -16,10 +16,10 @@ use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::activation::FAILURE_LOG_INTERVAL;
-use super::actors::Actors;
 use super::logic::table::{Availability, Settings};
 use super::placement::exchange::{self, CLAIM_SERVICE_PREFIX};
 use super::placement::reactivation::MAX_REACTIVATIONS;
+use super::registry::Actors;
 use super::report::ActorList;
 use super::upkeep::{MaintenanceTask, local_incarnation};
 use crate::contract::error::Error;

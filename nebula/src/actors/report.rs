@@ -4,8 +4,8 @@ use std::cmp::Reverse;
 use std::sync::{Arc, Weak};
 
 use super::LeaveReason;
-use super::actors::Actors;
 use super::logic::table::Availability;
+use super::registry::Actors;
 use crate::node::report::{ObjectReport, ObjectsReport};
 
 /// Maximum number of actors in one report.

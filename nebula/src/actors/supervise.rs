@@ -14,7 +14,7 @@ use nebula_util::panics::panic_message;
 use nebula_util::text::Safe;
 use tokio::time::{Instant, timeout_at};
 
-use super::actors::Actors;
+use super::registry::Actors;
 use crate::contract::context::HandlerScope;
 use crate::contract::wire_keys::KEY_HEADER;
 use crate::locks::Lock;

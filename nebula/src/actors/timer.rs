@@ -16,8 +16,8 @@ use tokio_util::sync::CancellationToken;
 use tracing::Instrument as _;
 
 use super::Key;
-use super::actors::Actors;
 use super::logic::table::TICK;
+use super::registry::Actors;
 use super::supervise::supervise;
 use super::turn::Turn;
 use crate::contract::info::limits::TIMEOUT_DEFAULT;

@@ -14,8 +14,8 @@ use tokio::time::Instant;
 
 use super::Key;
 use super::activation::ActivationRequest;
-use super::actors::{ActorTable, Actors, MailboxWaiter};
 use super::logic::mailbox::{RunTime, Waiter as _};
+use super::registry::{ActorTable, Actors, MailboxWaiter};
 use crate::locks::Lock;
 
 /// An active actor. Fields are dropped in this order, so the lock is released last.

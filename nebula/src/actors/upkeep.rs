@@ -29,11 +29,11 @@ use tokio::runtime::Handle;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 
 use super::LeaveReason;
-use super::actors::Actors;
 use super::logic::peers::DirectoryEntry;
 use super::logic::table::{Availability, TICK};
 use super::placement::exchange::Message;
 use super::plugin::{HostContext, ShardLock};
+use super::registry::Actors;
 use super::supervise::supervise;
 use super::turn::Turn;
 use crate::contract::info::limits::TIMEOUT_MAX;

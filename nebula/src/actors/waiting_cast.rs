@@ -8,7 +8,7 @@ use macula::rpc::{CallControl, Headers};
 use nebula_util::discard::Discard as _;
 use tokio::time::{Instant, sleep};
 
-use super::actors::acquire_slot;
+use super::registry::acquire_slot;
 use crate::call::plan::cast_deadline::keep_cast_alive;
 use crate::contract::context::Context;
 use crate::contract::context::cast_terms::CastTerms;

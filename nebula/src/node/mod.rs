@@ -14,7 +14,6 @@ mod routes;
 mod routing;
 pub(crate) mod signals;
 #[cfg(any(feature = "dht", feature = "events", feature = "shared-state"))]
-#[cfg_attr(not(feature = "full"), allow(unreachable_pub))]
 pub(crate) mod support;
 mod wait;
 

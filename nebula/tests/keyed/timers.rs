@@ -22,7 +22,7 @@ trait Clock {
     async fn panic_after(&mut self, millis: u64);
 }
 
-#[derive(Deserialize, Serialize)]
+#[derive(Deserialize, PartialEq, Serialize)]
 struct Settings {
     period_ms: u64,
 }

@@ -25,11 +25,11 @@ use nebula_util::discard::Discard as _;
 use tokio::time::{sleep, timeout};
 
 use super::exchange::Message;
-use crate::actors::actors::{Actors, not_hosted_here};
 use crate::actors::logic::claims::{Answer, CLAIM_RESTART_TIMEOUT, Claim, Question, Verdict};
 use crate::actors::logic::handoff::CALLED_RANKS;
 use crate::actors::logic::peers::PeerLiveness;
 use crate::actors::plugin::HostContext;
+use crate::actors::registry::{Actors, not_hosted_here};
 use crate::call::routing::route::KEY_CANDIDATES;
 use crate::contract::info::sticky_key::StickyKey;
 use crate::locks::{Lock, LockError, lock_shard};

@@ -18,11 +18,11 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use crate::actors::actors::{Actors, placement_hash};
 use crate::actors::client::check_key;
 use crate::actors::logic::claims::Question;
 use crate::actors::logic::handoff::MAX_MISPLACED_KEYS;
 use crate::actors::plugin::HostContext;
+use crate::actors::registry::{Actors, placement_hash};
 use crate::contract::info::sticky_key::StickyKey;
 
 pub(in crate::actors) const CLAIM_SERVICE_PREFIX: &str = "nebula.keys.";

@@ -20,9 +20,9 @@ use nebula_util::text::Safe;
 use tokio::time::{Instant, sleep};
 
 use super::exchange::Message;
-use crate::actors::actors::{ActorTable, Actors, placement_hash};
 use crate::actors::logic::table::{Availability, TICK};
 use crate::actors::plugin::HostContext;
+use crate::actors::registry::{ActorTable, Actors, placement_hash};
 use crate::actors::turn::Turn;
 use crate::locks::has_session;
 

@@ -74,9 +74,11 @@ pub struct Schema {
     serialize_defaults: fn(&dyn Any) -> Result<Setting, String>,
     deserialize: fn(&Setting, &Key) -> Result<Deserialized, ConfigError>,
     are_equal: fn(&dyn Any, &dyn Any) -> bool,
-    validate: Box<dyn Fn(&dyn Any) -> Result<(), Invalid> + Send + Sync>,
+    validate: ValidateFn,
     keep: Vec<KeepFn>,
 }
+
+type ValidateFn = Box<dyn Fn(&dyn Any) -> Result<(), Invalid> + Send + Sync>;
 
 /// Copies skipped fields from the defaults. Its error is the name of the type that it expects.
 type KeepFn = Box<dyn Fn(&dyn Any, &mut dyn Any) -> Result<(), &'static str> + Send + Sync>;

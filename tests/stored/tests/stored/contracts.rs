@@ -247,9 +247,8 @@ async fn signature_keys_are_unchanged() {
     let methods = node.cluster().instances("Forms").remove(0).methods;
     node.shutdown().await.unwrap();
 
-    let mut lines = Vec::from_iter(methods.iter().map(|method| {
-        format!("{} {:016x}", method.name, u64::from_be_bytes(*method.key.as_bytes()))
-    }));
+    let mut lines =
+        Vec::from_iter(methods.iter().map(|method| format!("{} {}", method.name, method.key)));
     lines.sort();
     assert_eq!(lines.join("\n"), read("0.1.1", "signature-keys"));
 }

@@ -91,9 +91,9 @@ fn render_list(routes: &Routes) -> Vec<String> {
     for ((service, serving, broken), methods) in &groups {
         let count = serving.len();
         lines.push(format!("{}  {}", truncate(service, 60), join_limited(methods, 6)));
-        lines.push(format!("  ● {count} of {nodes}: {}", join_limited(&names(serving), 8)));
+        lines.push(format!("  ● {count} of {nodes}: {}", join_limited(names(serving), 8)));
         if !broken.is_empty() {
-            lines.push(format!("  ✗ missing on {}", join_limited(&names(broken), 8)));
+            lines.push(format!("  ✗ missing on {}", join_limited(names(broken), 8)));
         }
     }
 

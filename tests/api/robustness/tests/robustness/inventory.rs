@@ -6,8 +6,7 @@ use std::path::{Path, PathBuf};
 
 use crate::{cancellation, extremes};
 
-const CRATES: [&str; 7] = [
-    "nebula/src/serve/supervisor/children/mod.rs",
+const CRATES: [&str; 6] = [
     "macula/src",
     "nebula/src",
     "extensions/federation/src",

@@ -30,7 +30,7 @@ impl Targets {
         if command.multicast.is_multicast() {
             missing.extend(request.missing_nodes().await);
             if command.among().is_empty() {
-                let selector = inspect::selector(&request).cloned().unwrap_or_else(Selector::any);
+                let selector = inspect::selector(request).cloned().unwrap_or_else(Selector::any);
                 roster = inspect::roster(node, &command.method.service, &selector).await;
             }
         }
