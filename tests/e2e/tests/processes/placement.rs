@@ -53,7 +53,7 @@ async fn check(site: &Site, ledger: &LedgerClient, places: usize) {
     assert!(all.all_ok());
     assert_eq!(all.len(), places);
     let votes = ledger.find(1).quorum(at_least(places)).success(|answer| *answer == 2).await;
-    assert_eq!(votes.unwrap().successes().count(), places);
+    assert_eq!(votes.unwrap().successes().len(), places);
     assert_eq!(ledger.find(1).first().await.unwrap().value, 2);
     let calls = (1..=50).map(|call| {
         let ledger = ledger.clone();
