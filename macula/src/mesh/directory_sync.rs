@@ -292,7 +292,7 @@ impl DirectorySync {
             let now = Instant::now().into_std();
             let channels = self.connections.pool().next_channels(&cursor, FANOUT);
             let (summary, batch, missed) = {
-                let mut state = self.cluster.state();
+                let state = self.cluster.state();
                 let mut batch =
                     state.load_reports.batch(limits::MAX_DATAGRAM_BYTES - 1, now, &mut rand::rng());
                 if self.local.is_partial {

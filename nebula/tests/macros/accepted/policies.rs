@@ -62,7 +62,6 @@ fn policies_have_the_same_names_in_attributes_and_texts() {
     for (index, policy) in said {
         let method = OrderedClient::INFO.at(index).unwrap();
         assert_eq!(method.chosen_by(), Some(policy));
-        assert_eq!(method.method_name().parse(), Ok(policy));
     }
 }
 

@@ -47,7 +47,7 @@ fn reference(lower: &Table, later: &Table) -> Table {
 fn leaves(setting: &Setting, key: &Key) -> Vec<(String, Option<Value>, String)> {
     match setting.kind {
         Kind::Table(_) => {
-            setting.children(key).flat_map(|(key, child)| leaves(child, &key)).collect()
+            setting.entries().flat_map(|(name, child)| leaves(child, &key.field(name))).collect()
         }
         _ => vec![(key.0.clone(), setting.to_value(), setting.origin.to_string())],
     }
