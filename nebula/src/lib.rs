@@ -210,7 +210,7 @@ pub mod __private {
     pub use crate::contract::payload::args::Args;
     #[cfg(feature = "json")]
     pub use crate::contract::payload::json::schemas::DerivedSchemas;
-    pub use crate::contract::payload::method::{Error, Method, Service, Value};
+    pub use crate::contract::payload::method::{Error, Idempotent, Method, Service, Value};
     pub use crate::contract::payload::shape::{Shape, ShapeOf};
     pub use crate::contract::payload::streams::SentToMany;
     pub use crate::contract::payload::streams::incoming::Incoming;

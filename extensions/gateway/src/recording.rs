@@ -99,7 +99,7 @@ pub(crate) fn recorded_as(failure: Response, mut response: Response) -> Response
 /// Classifies a response, and returns its error message, which is empty if it has none.
 fn outcome(response: &Response) -> (WorkOutcome, &dyn Display) {
     if let Some(ApplicationError(error)) = response.extensions().get() {
-        return (WorkOutcome::Error, error);
+        return (WorkOutcome::from_error(None, &error[..error.floor_char_boundary(512)]), error);
     }
 
     let status =
@@ -111,7 +111,7 @@ fn outcome(response: &Response) -> (WorkOutcome, &dyn Display) {
         http => {
             match response.extensions().get::<Status>().filter(|status| status.http() == http) {
                 Some(status) => WorkOutcome::from_status(status),
-                None => WorkOutcome::from_error(Some(http)),
+                None => WorkOutcome::from_error(Some(http), ""),
             }
         }
     };

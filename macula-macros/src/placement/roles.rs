@@ -92,11 +92,11 @@ mod tests {
 
     #[test]
     fn each_role_is_a_feature() {
-        let expected = ":: nebula :: Roles :: new (& [(\"db\" , :: core :: cfg ! (feature = \
+        let expected = ":: nebula :: nodes :: Roles :: new (& [(\"db\" , :: core :: cfg ! (feature = \
                         \"db\")) , (\"web-1\" , :: core :: cfg ! (feature = \"web-1\"))])";
         assert_eq!(expanded("db, web-1"), expected);
         assert_eq!(expanded("db, \"web-1\","), expected);
-        assert!(expanded("crate = my::n; db").starts_with("my :: n :: Roles"));
+        assert!(expanded("crate = my::n; db").starts_with("my :: n :: nodes :: Roles"));
     }
 
     #[test]

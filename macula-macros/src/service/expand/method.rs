@@ -30,7 +30,6 @@ fn method_impl(
     method: &ApiMethod,
     checks: &mut BoundChecks,
 ) -> TokenStream {
-    let krate = &service.krate;
     let client = &service.client;
     let module = &service.module;
     let ApiMethod { marker, cfgs, .. } = method;
@@ -41,7 +40,7 @@ fn method_impl(
     let name_span = marker.span();
     let idempotent = method.options.idempotent.then(|| {
         let idempotent =
-            quote_spanned!(name_span=> impl #krate::call::Idempotent for #module::#marker {});
+            quote_spanned!(name_span=> impl __nebula::Idempotent for #module::#marker {});
         // A library's `#[doc(hidden)]` contracts must also be hidden from compiler diagnostics.
         let is_hidden = service.item.attrs.iter().any(is_doc_hidden);
         let hide = is_hidden.then(|| quote!(#[diagnostic::do_not_recommend]));

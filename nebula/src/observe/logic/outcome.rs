@@ -28,8 +28,8 @@ pub enum WorkOutcome {
 }
 
 impl WorkOutcome {
-    /// Classifies an error by its HTTP status, if it has one.
-    pub fn from_error(http: Option<u16>) -> Self {
+    /// Classifies an error by its HTTP status if it has one, or else by its message.
+    pub fn from_error(http: Option<u16>, message: &str) -> Self {
         match http {
             Some(404) => Self::NotFound,
             Some(DEPENDENCY_OVERLOADED) => Self::Failed("overloaded"),
@@ -38,13 +38,16 @@ impl WorkOutcome {
             Some(408 | 504) => Self::Failed("timeout"),
             Some(500..) => Self::Failed("internal"),
             Some(_) => Self::ClientError,
+            None if message.to_ascii_lowercase().replace([' ', '_'], "").contains("notfound") => {
+                Self::NotFound
+            }
             None => Self::Error,
         }
     }
 
     /// Classifies an error by its status.
     pub fn from_status(status: &Status) -> Self {
-        Self::from_error(Some(blamed_status(status)))
+        Self::from_error(Some(blamed_status(status)), "")
     }
 
     pub(crate) fn as_str(self) -> &'static str {

@@ -30,7 +30,7 @@ impl WorkMeter {
         match (item_error.as_ref().and_then(|error| error.get()), outcome) {
             // A reader often leaves at the first error.
             (Some((http, message)), WorkOutcome::Succeeded | WorkOutcome::Cancelled) => {
-                self.finish(unit, WorkOutcome::from_error(*http), message);
+                self.finish(unit, WorkOutcome::from_error(*http, message), message);
             }
             _ => self.finish(unit, outcome, error),
         }
@@ -47,7 +47,7 @@ impl WorkMeter {
         // Application code runs under no lock.
         drop(state);
         let (http, message) = describe();
-        let outcome = WorkOutcome::from_error(http);
+        let outcome = WorkOutcome::from_error(http, &message);
         let mut state = self.state.lock();
         state.series.current.count(outcome, 1);
         if state.served.estimate().is_none() {

@@ -210,7 +210,7 @@ pub(crate) fn record_undecodable(
 
 fn refusal_outcome(refusal: &Refusal) -> WorkOutcome {
     match refusal {
-        Refusal::Denied(status) => WorkOutcome::from_error(Some(status.http())),
+        Refusal::Denied(status) => WorkOutcome::from_error(Some(status.http()), ""),
         Refusal::Failed(_) => WorkOutcome::Failed("plugin"),
         Refusal::Expired => WorkOutcome::Failed("timeout"),
         _ if refusal.activation_failure().is_some() => WorkOutcome::Failed("activation"),

@@ -127,15 +127,17 @@ pub(super) const UNRELATED: &[(&str, &str)] = &[
         "the names, types and implementations of contracts",
     ),
     (
-        "NodeBuilder::config_* Service::config* Service::schema Service::start_with Plugin::config",
+        "NodeBuilder::config_* Service::config* Service::schema Service::start_with Plugin::config \
+         Schema::keep",
         "sources of configuration",
     ),
     ("NodeBuilder::random_seed NodeBuilder::encode_local_calls", "aids for tests"),
     (
-        "Service::metadata Plugin::name Plugin::status_changed \
+        "OpaqueEvents::with_cluster Service::metadata Plugin::name Plugin::status_changed \
          ServiceHandle::readiness Call::reply",
         "reports and descriptions",
     ),
+    ("Children::*", "the background tasks of a plugin, which serve no request"),
     ("Gateway::* Tool::*", "the routes and formats of the HTTP API"),
     ("CallError::* Status::*", "values and queries"),
 ];
