@@ -330,11 +330,13 @@ fn policy_variant(text: &LitStr) -> Result<Ident, String> {
 
 /// The grammar is that of `nebula_util::duration`, which would make this crate depend on tokio.
 fn parse_duration_ms(text: &str) -> Result<u64, &'static str> {
-    let duration = match humantime::parse_duration(text) {
-        Ok(duration) => duration,
-        Err(humantime::DurationError::NumberOverflow) => std::time::Duration::MAX,
-        Err(_) => return Err("invalid duration: expected a number and a unit, such as `\"2s\"`"),
-    };
+    let duration = humantime::parse_duration(text).map_err(|error| match error {
+        // This is also the error for a fraction such as `0.001h`.
+        humantime::DurationError::NumberOverflow => {
+            "a timeout must be at most 24 hours, and a small fraction needs a smaller unit"
+        }
+        _ => "invalid duration: expected a number and a unit, such as `\"2s\"`",
+    })?;
 
     // Round up, so that a short timeout does not become zero.
     match u64::try_from(duration.as_nanos().div_ceil(1_000_000)) {

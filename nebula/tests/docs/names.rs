@@ -59,8 +59,13 @@ fn macros() -> [(&'static str, &'static str, &'static str, Names); 4] {
     let of_status =
         options("status/attribute.rs", &["VARIANT_OPTIONS", "FIELD_OPTIONS", "TYPE_OPTIONS"]);
     [
-        ("service", "guide/services.md", "`#[service]`", options("model.rs", &["SERVICE_OPTIONS"])),
-        ("api", "guide/services.md", "`#[api]`", options("model.rs", &["API_OPTIONS"])),
+        (
+            "service",
+            "guide/services.md",
+            "`#[service]`",
+            options("service/model.rs", &["SERVICE_OPTIONS"]),
+        ),
+        ("api", "guide/services.md", "`#[api]`", options("service/model.rs", &["API_OPTIONS"])),
         ("event", "features/events.md", "`#[event", options("event.rs", &["OPTIONS"])),
         ("into_status", "reference/status-codes.md", "`#[status", of_status),
     ]

@@ -179,15 +179,14 @@ async fn withheld_status_is_logged_with_its_service_when_there_is_no_plugin() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn file_with_too_many_values_is_named_in_a_warning() {
-    test_support::isolate!();
+async fn file_with_too_many_values_is_named_in_the_error() {
     let node = cluster().node("a").start().await;
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("crowded.toml");
     std::fs::write(&path, format!("list = [{}]", "1,".repeat(10_000))).unwrap();
-    node.serve(Service::new(mail::Empty).config_file(&path)).await.unwrap_err();
-    let lines = take_lines("the limit is 10000");
-    assert!(lines.len() == 1 && lines[0].contains("crowded.toml"), "{lines:?}");
+    let error = node.serve(Service::new(mail::Empty).config_file(&path)).await.unwrap_err();
+    let message = error.to_string();
+    assert!(message.contains("crowded.toml") && message.contains("10000"), "{message}");
 }
 
 #[service(global)]

@@ -172,8 +172,9 @@ impl Schema {
         let value = if merged.to_table() == defaults {
             Arc::clone(&self.defaults)
         } else {
+            let value = self.convert(&merged, &root)?;
             self.check_defaults(id)?;
-            self.convert(&merged, &root)?
+            value
         };
 
         (self.validate)(&*value).map_err(|invalid| invalid.locate(&root, &merged))?;

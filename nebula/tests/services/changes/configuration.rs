@@ -175,7 +175,7 @@ async fn start_and_runtime_configuration_of_an_unknown_plugin_is_rejected() {
         other => panic!("{other:?}"),
     };
     assert_eq!(
-        said(node.serve(sums().start_with("path = \"/\"\n[plugins.rond]\ndecimals = 3")).await),
+        said(node.serve(sums().start_with("# A typo.\n[plugins.rond]\ndecimals = 3")).await),
         "unknown plugin `plugins.rond` in the startup values, line 2: the service has no \
          configurable plugin with this name, did you mean `round`? (plugins: `round`)"
     );
@@ -184,6 +184,10 @@ async fn start_and_runtime_configuration_of_an_unknown_plugin_is_rejected() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("store.toml");
     std::fs::write(&file, "plugins.others.size = 1\nplugins.round.decimals = 4").unwrap();
+    let message = said(node.serve(sums().config_file(&file)).await);
+    assert!(message.starts_with("unknown plugin `plugins.others` in the file"), "{message}");
+
+    std::fs::write(&file, "plugins.round.decimals = 4").unwrap();
     let service = node.serve(sums().config_file(&file)).await.unwrap();
     let divided = async || SumsClient::new(&node).divide(2.0, 3.0).await.unwrap();
     let patch = "plugins.round.decimals = 1\nplugins.others.size = 2";
