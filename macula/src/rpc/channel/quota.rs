@@ -90,7 +90,12 @@ impl Channel {
 
     /// Subjects the peer to the quota, until the connection closes.
     pub(super) fn enable_quota(&self) -> &LeafQuota {
-        self.quota.get_or_init(LeafQuota::default)
+        self.quota.get_or_init(|| {
+            // A surcharge adds to the last charge, so there must be one.
+            let quota = LeafQuota::default();
+            quota.calls.lock().charge(Duration::ZERO, Instant::now());
+            quota
+        })
     }
 
     /// Marks the peer as a leaf of this hub, which stays so until the connection closes.

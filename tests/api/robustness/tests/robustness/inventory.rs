@@ -32,7 +32,7 @@ const NOT_SETTINGS: &str = "ConcurrencyLimits::method ConcurrencyLimits::service
     View::providers View::provider_list \
     Request::new NodeBuilder::random_seed MemoryNetwork::new Cluster::new run \
     Leaf::is_open Leaf::types_key NodeClock::new hub_request run_blocking_method \
-    Mesh::leaf_changes with_size_limit Mesh::send_queued RequestTemplate::new \
+    Mesh::leaf_changes machine_with_majority with_size_limit Mesh::send_queued RequestTemplate::new \
     CompletionQueue::new CompletionQueue::notify CompletionQueue::poll_next";
 
 /// A public function, future type or field.

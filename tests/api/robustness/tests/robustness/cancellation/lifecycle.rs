@@ -181,6 +181,22 @@ pub(super) fn rows() -> Vec<Case> {
                 w.shop.work(1).wait_for_provider().await.unwrap();
             },
         ),
+        row("Watched::changed", async |w, cut| {
+            #[derive(serde::Deserialize, serde::Serialize, PartialEq)]
+            struct Settings {
+                size: u8,
+            }
+            let service = Service::new(Tiny).name("watched").config(Settings { size: 1 });
+            let service = w.db.serve(service).await.unwrap();
+            let mut settings = service.watch_config::<Settings>().unwrap();
+
+            let change = async {
+                sleep(SECOND).await;
+                service.reconfigure("size = 2").await.unwrap();
+            };
+            let ((), changed) = tokio::join!(change, cut.next(async || settings.changed().await));
+            assert_eq!(changed.unwrap().size, 2);
+        }),
         row("ClusterHandle::drain ClusterHandle::resume", async |w, cut| {
             // At full size, more services than one poll has the budget to change.
             for number in 0..test_support::by_profile(5, 150, 150) {

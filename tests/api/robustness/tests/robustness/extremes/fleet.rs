@@ -28,7 +28,8 @@ pub(super) fn rows() -> Vec<Case> {
             Ok(PingClient::new(&leaf).ping().await?)
         }),
         row("Limits::idle_metrics_interval", [WORKS; 2], async |w, x| {
-            let file = limit_file("idle_metrics_interval", format!("'{}ms'", x.u64()))?;
+            let interval = format!("'{}s {}ms'", x.u64() / 1000, x.u64() % 1000);
+            let file = limit_file("idle_metrics_interval", interval)?;
             let hidden = w.keep(w.builder(1).config_file(file.path()).hidden(true).start().await?);
             // Long enough to count as idle.
             sleep(MINUTE + 5 * SECOND).await;
