@@ -57,7 +57,8 @@
 //!
 //! Write a key as the type serializes it. A `#[serde(alias)]` is another key, which is rejected if
 //! a lower layer has the field. Inside `flatten` and the variants of an enum, serde does not name
-//! the fields, so a key counts as unknown if the result does not serialize it.
+//! the fields, so a key counts as unknown if the result does not serialize it. Such keys cannot be
+//! checked inside a field that is not serialized at all, so give its type `deny_unknown_fields`.
 //!
 //! # Environment variables
 //!

@@ -290,7 +290,7 @@ fn decode(path: &Path, bytes: &[u8]) -> Result<String, TrustError> {
 
 /// Rejects a block that the PEM parser would skip, such as a CA that was appended to a file without
 /// a final newline.
-fn check_block_starts(path: &Path, text: &str) -> Result<(), TrustError> {
+pub(super) fn check_block_starts(path: &Path, text: &str) -> Result<(), TrustError> {
     let is_skipped = |line: &str| !line.starts_with('#') && line.find("-----BEGIN") > Some(0);
     let Some(index) = text.lines().position(is_skipped) else { return Ok(()) };
     let reason =

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use nebula_util::discard::Discard as _;
 use nebula_util::utc::Utc;
 
-use super::folder::{invalid, read_text};
+use super::folder::{check_block_starts, invalid, read_text};
 use crate::identity::file::{PrivateFile, create_private_dir};
 use crate::trust::TrustError;
 use crate::trust::certificates::time::system_time;
@@ -62,6 +62,8 @@ pub(crate) fn decode(text: &str) -> Result<Vec<Bytes>, &'static str> {
 /// Reads a file, which may be missing.
 pub(crate) fn read(path: &Path) -> Result<Vec<Bytes>, TrustError> {
     let text = read_text(path, MAX_FILE_BYTES)?.unwrap_or_default();
+    check_block_starts(path, &text)?;
+
     let remedy = "replace the file with the output of `nebula revoke --export`";
     decode(&text).map_err(|reason| invalid(path, format!("{reason}; {remedy}")))
 }

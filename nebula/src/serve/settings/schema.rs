@@ -126,6 +126,8 @@ impl Schema {
 
     /// Keeps the fields that serde skips when a layer changes their section. `copy` receives the
     /// defaults and each merged configuration, before validation, and must copy all such fields.
+    /// It has the last word, so it should copy a field that a layer can set, such as one with
+    /// `skip_serializing`, only if that is still empty.
     ///
     /// A change fails if the defaults are not a `C`.
     ///
