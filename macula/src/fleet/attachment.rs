@@ -30,7 +30,7 @@ use crate::mesh::peers::upkeep::ConnectionSupervisor;
 use crate::mesh::trust::TrustEnforcer;
 use crate::rpc::channel::{Channel, ControlMessageHandler};
 use crate::transport::DialError;
-use crate::transport::admission::AdmissionError;
+use crate::transport::authentication::AdmissionError;
 use crate::transport::link::{LaneStream, PeerLink};
 use crate::wire::fleet_message::{CurrentHub, HubAddr, HubList, MAX_KNOWN_HUBS, Offer, Rejection};
 use crate::wire::{FleetMessage, Message, TrustMessage};

@@ -28,7 +28,7 @@ use super::trust::TrustEnforcer;
 use crate::identity::SecretKey;
 use crate::join::local::peers::PublishedAddressFiles;
 use crate::rpc::channel::Channel;
-use crate::transport::admission::AdmittedPeer;
+use crate::transport::authentication::AdmittedPeer;
 use crate::transport::socket::handshake::SocketConfig;
 
 /// The components of a node. Only startup and the methods of [`crate::Mesh`] see all of them.

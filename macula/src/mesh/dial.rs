@@ -33,7 +33,8 @@ use crate::identity::NodeId;
 use crate::rpc::RpcError;
 use crate::rpc::channel::Channel;
 use crate::rpc::client::ChannelProvider;
-use crate::transport::admission::{self, AdmissionError, AdmittedPeer};
+use crate::transport::authentication as admission;
+use crate::transport::authentication::{AdmissionError, AdmittedPeer};
 use crate::transport::tunnel::TunnelTarget;
 use crate::transport::{CLOSE_DIAL_TIMEOUT, CLOSE_DONE, CLOSE_REFUSED, DialError};
 

@@ -42,7 +42,7 @@ use tokio_util::task::TaskTracker;
 use self::lane_budget::LaneBudget;
 use self::liveness::PendingPings;
 pub(crate) use self::migration::ReadWriteHandoff;
-use super::admission::{AdmittedPeer, LinkTrust};
+use super::authentication::{AdmittedPeer, LinkTrust};
 use super::items::ItemStreams;
 use super::lane::{LaneClosed, LaneSender};
 use super::relay::PeerAddr;

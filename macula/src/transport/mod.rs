@@ -2,7 +2,7 @@
 //! One connection per pair of peers carries all traffic, helped by a [socket] while it is busy.
 //! This module does not interpret calls.
 
-pub(crate) mod admission;
+pub(crate) mod authentication;
 mod congestion;
 pub(crate) mod endpoint;
 pub(crate) mod items;
@@ -27,7 +27,7 @@ use std::time::Duration;
 use nebula_util::text::Safe;
 use quinn::VarInt;
 
-use self::admission::AdmissionError;
+use self::authentication::AdmissionError;
 #[cfg(feature = "testing")]
 pub use memory::{Faults, MemoryNetwork, NatMapping};
 pub use socket::Transport;

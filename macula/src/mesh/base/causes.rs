@@ -3,7 +3,7 @@
 use crate::incidents::IncidentCause as Cause;
 use crate::join::seeds::resolve::SeedLookupError;
 use crate::transport::DialError;
-use crate::transport::admission::AdmissionError;
+use crate::transport::authentication::AdmissionError;
 use crate::trust::CertificateError;
 
 impl AdmissionError {

@@ -18,7 +18,7 @@ use crate::directory::NodeRecord;
 use crate::incidents::{Incident, IncidentCause, IncidentKind, IncidentLog, Occurrence};
 use crate::mesh::Mesh;
 use crate::reports::Refusal;
-use crate::transport::admission::AdmissionError;
+use crate::transport::authentication::AdmissionError;
 use crate::transport::relay::node_addr::NodeIdPrefix;
 use crate::util::log_throttle::{LogSubject, LogTopic, PeerLogThrottle};
 

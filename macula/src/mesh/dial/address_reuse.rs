@@ -17,7 +17,7 @@ use crate::identity::{Member, NodeId};
 use crate::membership::MembershipInput;
 use crate::rpc::channel::Channel;
 use crate::transport::DialError;
-use crate::transport::admission::AdmissionError;
+use crate::transport::authentication::AdmissionError;
 use crate::transport::relay::node_addr::NodeIdPrefix;
 
 /// How long the earlier member has to answer, on top of four round trips.

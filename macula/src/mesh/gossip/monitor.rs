@@ -18,7 +18,7 @@ use crate::mesh::base::reach::{Reachability, needs_relay};
 use crate::mesh::base::reporter::Reporter;
 use crate::mesh::dial::Dialler;
 use crate::transport::DialError;
-use crate::transport::admission::AdmissionError;
+use crate::transport::authentication::AdmissionError;
 use crate::util::log_throttle::{LogSubject, LogTopic};
 
 /// The interval at which ongoing conditions are recorded.

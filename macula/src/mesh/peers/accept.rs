@@ -17,7 +17,8 @@ use crate::mesh::base::join_status::JoinStatus;
 use crate::mesh::base::local::LocalNode;
 use crate::mesh::base::reach::Reachability;
 use crate::mesh::base::reporter::Reporter;
-use crate::transport::admission::{self, AdmissionError, AdmittedPeer};
+use crate::transport::authentication as admission;
+use crate::transport::authentication::{AdmissionError, AdmittedPeer};
 
 /// The task that accepts connections.
 pub(crate) struct Acceptor {

@@ -22,7 +22,7 @@ use crate::mesh::directory_sync::{DirectorySync, LOAD_REPORTS};
 use crate::mesh::gossip::members::MEMBERSHIP;
 use crate::mesh::trust::TrustEnforcer;
 use crate::rpc::channel::{Channel, ControlMessageHandler};
-use crate::transport::admission::AdmittedPeer;
+use crate::transport::authentication::AdmittedPeer;
 use crate::wire::{LinkMessage, Message};
 
 /// Connects new channels to the components that handle their messages.

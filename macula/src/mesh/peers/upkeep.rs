@@ -17,7 +17,7 @@ use crate::mesh::dial::Dialler;
 use crate::mesh::gossip::members::MemberTracker;
 use crate::mesh::trust::TrustEnforcer;
 use crate::rpc::channel::{Channel, PeerHealthChange, TICK};
-use crate::transport::admission::AdmittedPeer;
+use crate::transport::authentication::AdmittedPeer;
 use crate::transport::link::{LaneStream, PeerLink};
 use crate::transport::relay::node_addr::NodeIdPrefix;
 

@@ -21,7 +21,7 @@ use crate::rpc::{
     Answer, DeadlineBudget, Executed, Handler, HandlerError, Headers, Incoming, Method, Request,
     ResponseFuture, Service, VectoredRequest,
 };
-use crate::transport::admission;
+use crate::transport::authentication as admission;
 use crate::transport::endpoint::Endpoint;
 use crate::trust::policy::TrustPolicy;
 use crate::trust::store::TrustStore;

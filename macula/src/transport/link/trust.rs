@@ -1,7 +1,7 @@
 //! Closing a link whose peer is no longer trusted.
 
 use super::PeerLink;
-use crate::transport::admission::{AdmissionError, close_distrusted};
+use crate::transport::authentication::{AdmissionError, close_distrusted};
 
 impl PeerLink {
     /// Closes the connection immediately, and sends the peer the reason.

@@ -18,7 +18,7 @@ use crate::rpc::{
     Answer, DeadlineBudget, Executed, Handler, HandlerError, Headers, Incoming, Method, Request,
     Service,
 };
-use crate::transport::admission::AdmissionError;
+use crate::transport::authentication::AdmissionError;
 use crate::{MemoryNetwork, Mesh};
 
 const MS: Duration = Duration::from_millis(1);
