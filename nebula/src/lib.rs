@@ -49,10 +49,10 @@
 //! |---|---|---|
 //! | serve a trait | [`#[service]`](macro@service), [`Node::builder`], [`Service`], [`Context`] | [Services](guide::services) |
 //! | serve a trait that I already have | [`#[service(transparent)]`](macro@service), [`RemoteError`] | [Bring your own trait](guide::your_own_trait) |
-//! | call one node, all, or a quorum | [`Call`], [`Selector`], [`Replies`] | [Calls](guide::calls) |
-//! | roll out a change, or route by my own metrics | [`crate::call::Rolling`], [`crate::call::scatter`], [`Node::gauge`], [`Routing`] | [Multicast](guide::multicast), [Routing](guide::routing) |
-//! | stay up under load | [`Priority`], [`Policy`] | [Overload](guide::overload) |
-//! | handle a failure | [`CallError`], [`Executed`], [`Status`] | [Errors](guide::errors) |
+//! | call one node, all, or a quorum | [`Call`], [`Selector`], [`call::Replies`] | [Calls](guide::calls) |
+//! | roll out a change, or route by my own metrics | [`crate::call::Rolling`], [`crate::call::scatter`], [`Node::gauge`], [`nodes::Routing`] | [Multicast](guide::multicast), [Routing](guide::routing) |
+//! | stay up under load | [`Priority`], [`nodes::Policy`] | [Overload](guide::overload) |
+//! | handle a failure | [`CallError`], [`call::Executed`], [`Status`] | [Errors](guide::errors) |
 //! | send many items or a file | [`stream`] | [Streams](guide::streams) |
 //! | publish and subscribe | [`#[event]`](macro@event), [`pubsub`] | [Events](guide::events) |
 //! | share state between nodes | [`shared`] | [Shared state](guide::shared_state) |

@@ -78,7 +78,7 @@
 //! # Names
 //!
 //! An environment prefix may contain letters, digits and single underscores. A variable cannot set
-//! a key with uppercase letters, but plugin names are matched case-insensitively.
+//! a key with uppercase letters, but it matches the name of a plugin in any case.
 //!
 //! A section for a plugin that the service does not have is an error. A plugin that is added later
 //! gets its values when it is added.

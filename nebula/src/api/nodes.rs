@@ -1,7 +1,8 @@
 //! Types for node settings, membership, node selection and service discovery.
 //!
-//! A [`Topology`] contains the configured nodes, and a [`Nodes`] snapshot contains the live nodes
-//! with their load. A [`Selector`] chooses the nodes that a call may go to, and a [`Policy`] ranks
+//! A [`Topology`](crate::Topology) contains the configured nodes, and a [`Nodes`] snapshot contains
+//! the live nodes with their load. A [`Selector`](crate::Selector)
+//! chooses the nodes that a call may go to, and a [`Policy`] ranks
 //! them.
 //!
 //! ```

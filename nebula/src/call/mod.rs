@@ -1,6 +1,6 @@
 //! Call builders, results and errors.
 //!
-//! Build a [`Call`] and await it, or turn it into a multicast ([`All`], [`First`] or [`Quorum`])
+//! Build a [`Call`](crate::Call) and await it, or turn it into a multicast ([`All`], [`First`] or [`Quorum`])
 //! and await that.
 //!
 //! ```

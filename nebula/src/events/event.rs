@@ -11,7 +11,7 @@ use nebula_codec::wire::Wire;
 use crate::contract::codec;
 use crate::contract::payload::dropped_fields::DroppedFieldLog;
 
-/// A type whose values can be published: see [the module](super). Implement it with
+/// A type whose values can be published: see [the module](crate::pubsub). Implement it with
 /// [`#[event]`](macro@nebula::event).
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is not an event",

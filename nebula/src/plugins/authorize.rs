@@ -79,9 +79,18 @@ pub struct AuthorizeConfig {
 
 impl AuthorizeConfig {
     fn check(&self) -> Result<(), Invalid> {
-        match self.rules.len() {
-            0..=MAX_RULES => Ok(()),
-            _ => Err(Invalid::new("rules", "must have at most 256 entries")),
+        if self.rules.len() > MAX_RULES {
+            return Err(Invalid::new("rules", "must have at most 256 entries"));
+        }
+
+        // The operators of a selector would be part of a tag or a name, and so deny nobody.
+        let mut denials = self.rules.iter().filter(|rule| rule.verdict() == Verdict::Deny);
+        match denials.find(|rule| rule.to_string().contains(['!', '|'])) {
+            Some(rule) => Err(Invalid::new(
+                "rules",
+                format!("`{rule}` is not a selector: write one rule for each tag or name"),
+            )),
+            None => Ok(()),
         }
     }
 

@@ -84,6 +84,7 @@ async fn invalid_authorize_rule_is_rejected_and_changes_nothing() {
     for (rules, why) in [
         ("['allow web']", "invalid rule `allow web`: the caller must be `*`"),
         ("['allow *: ad']", "unknown method `ad` in `Sums`"),
+        ("['deny &!db']", "`deny &!db` is not a selector"),
     ] {
         let change = format!("plugins.access.rules = {rules}");
         let refused = both.service.reconfigure(change).await.unwrap_err().to_string();
