@@ -127,11 +127,6 @@ mod state;
 #[cfg(feature = "testing")]
 pub mod testing;
 
-#[cfg(feature = "fuzzing")]
-#[doc(hidden)]
-#[path = "api/fuzz.rs"]
-pub mod __fuzz;
-
 #[doc(inline)]
 pub use macula::trust;
 #[cfg(feature = "events")]

@@ -3,6 +3,8 @@
 
 pub mod config;
 pub mod extend;
+#[cfg(feature = "fuzzing")]
+pub mod fuzz;
 #[cfg(feature = "actors")]
 pub mod keyed;
 #[cfg(feature = "locks")]

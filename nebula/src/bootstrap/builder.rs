@@ -347,7 +347,6 @@ impl NodeBuilder {
 
     /// Makes a simulated node report constant CPU and memory usage instead of the machine's.
     #[cfg(feature = "testing")]
-    #[doc(hidden)]
     pub fn constant_samples(mut self, are_constant: bool) -> Self {
         self.settings.has_constant_samples = are_constant;
         self

@@ -4,11 +4,11 @@
 
 use std::sync::LazyLock;
 
-use nebula::__fuzz::Target;
+use nebula::fuzz::Target;
 
 static TARGET: LazyLock<&Target> = LazyLock::new(|| {
     let name = std::env::var("FUZZ_TARGET").unwrap_or_default();
-    let targets = || macula::fuzz::TARGETS.iter().chain(nebula::__fuzz::TARGETS);
+    let targets = || macula::fuzz::TARGETS.iter().chain(nebula::fuzz::TARGETS);
 
     targets().find(|target| target.name == name).unwrap_or_else(|| {
         let names = Vec::from_iter(targets().map(|target| target.name));

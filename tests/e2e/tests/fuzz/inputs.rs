@@ -3,12 +3,12 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use nebula::__fuzz::Target;
+use nebula::fuzz::Target;
 use proptest::prelude::*;
 
 /// Returns the targets of all crates.
 pub fn targets() -> Vec<Target> {
-    [macula::fuzz::TARGETS, nebula::__fuzz::TARGETS].concat()
+    [macula::fuzz::TARGETS, nebula::fuzz::TARGETS].concat()
 }
 
 /// Returns the directory of the corpus, which has a folder for each target.
