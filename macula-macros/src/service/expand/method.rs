@@ -41,8 +41,9 @@ fn method_impl(
     let idempotent = method.options.idempotent.then(|| {
         let idempotent =
             quote_spanned!(name_span=> impl __nebula::Idempotent for #module::#marker {});
-        // A library's `#[doc(hidden)]` contracts must also be hidden from compiler diagnostics.
-        let is_hidden = service.item.attrs.iter().any(is_doc_hidden);
+        // A library's `#[doc(hidden)]` contracts, and nebula's own, only clutter diagnostics.
+        let is_hidden = service.item.attrs.iter().any(is_doc_hidden)
+            || service.wire_name.starts_with("nebula.");
         let hide = is_hidden.then(|| quote!(#[diagnostic::do_not_recommend]));
         quote!(#(#cfgs)* #hide #idempotent)
     });
