@@ -8,6 +8,7 @@ use nebula_codec::wire::Wire;
 #[cfg(feature = "json")]
 use crate::call::client::raw::RawCall;
 use crate::call::error::CallError;
+#[cfg(feature = "json")]
 use crate::cluster::Selector;
 #[cfg(feature = "json")]
 use crate::contract::info::description::ServiceDescription;
