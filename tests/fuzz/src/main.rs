@@ -18,4 +18,4 @@ static TARGET: LazyLock<&Target> = LazyLock::new(|| {
 });
 
 // An unknown name must not be reported as a crash of the first input.
-libfuzzer_sys::fuzz_target!(init: _ = *TARGET, |bytes: &[u8]| (TARGET.run)(bytes));
+libfuzzer_sys::fuzz_target!(init: { LazyLock::force(&TARGET); }, |bytes: &[u8]| (TARGET.run)(bytes));
