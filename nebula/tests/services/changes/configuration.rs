@@ -204,7 +204,7 @@ async fn start_and_runtime_configuration_of_an_unknown_plugin_is_rejected() {
     assert_eq!(
         said(service.reconfigure("plugins.round.decimals = 1").await.map(|()| service.clone())),
         "unknown plugin `plugins.round` in a runtime update, line 1: the service has no \
-         configurable plugin with this name"
+         configurable plugin with this name (plugins: none are configured)"
     );
     assert_eq!(divided().await, 2.0 / 3.0);
     service.add_plugin(Round::new(&notes)).await.unwrap();

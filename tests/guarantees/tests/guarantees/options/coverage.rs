@@ -131,7 +131,10 @@ pub(super) const UNRELATED: &[(&str, &str)] = &[
          Schema::keep",
         "sources of configuration",
     ),
-    ("NodeBuilder::random_seed NodeBuilder::encode_local_calls", "aids for tests"),
+    (
+        "NodeBuilder::random_seed NodeBuilder::encode_local_calls NodeBuilder::constant_samples",
+        "aids for tests",
+    ),
     (
         "OpaqueEvents::with_cluster Service::metadata Plugin::name Plugin::status_changed \
          ServiceHandle::readiness Call::reply",
