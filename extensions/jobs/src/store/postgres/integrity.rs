@@ -188,7 +188,7 @@ async fn finds_evidence(connection: &Connection, sql: &str) -> Result<bool, Jobs
     }
 }
 
-fn is_denied(error: &JobsError) -> bool {
+pub(super) fn is_denied(error: &JobsError) -> bool {
     error.has_code(SqlState::INSUFFICIENT_PRIVILEGE.code())
 }
 

@@ -14,7 +14,9 @@ use crate::migration::catalog::{
     self, CLAIM_SOURCE, HAS_CRON_COLUMNS, HAS_FAIR_COLUMNS, NEXT_INDEX_STATEMENT,
 };
 use crate::store::postgres::connection::Connection;
-use crate::store::postgres::integrity::{Fence, FenceFor, Integrity, SERVER_START, incomplete};
+use crate::store::postgres::integrity::{
+    Fence, FenceFor, Integrity, SERVER_START, incomplete, is_denied,
+};
 use crate::store::postgres::single_row;
 
 const NO_ROWS: &str = "nebula_jobs_format has no rows; if no restore will load them, run the script \
@@ -55,6 +57,10 @@ impl Migrator {
         // The integrity is read after the version, because a restore that has loaded the version's
         // row may still be running.
         let integrity = Integrity::read(connection, schema, fence.table).await?;
+        // A restore applies the grants last, and may have ended since the version was denied.
+        let is_stale = !integrity.has_restore_session && version.as_ref().is_err_and(is_denied);
+        let version = if is_stale { self.version(connection).await } else { version };
+
         // Whether the node has finished its start, and so has used a table before.
         let is_running = self.verified.lock().is_some();
         self.check_usable(fence, &integrity, &version).await?;
