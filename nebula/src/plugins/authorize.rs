@@ -83,7 +83,7 @@ impl AuthorizeConfig {
             return Err(Invalid::new("rules", "must have at most 256 entries"));
         }
 
-        // The operators of a selector would be part of a tag or a name, and so deny nobody.
+        // The operators of a selector would be part of a tag or a name, and so match no caller.
         let mut denials = self.rules.iter().filter(|rule| rule.verdict() == Verdict::Deny);
         match denials.find(|rule| rule.to_string().contains(['!', '|'])) {
             Some(rule) => Err(Invalid::new(

@@ -165,7 +165,7 @@ impl TrustSources {
         };
         check_name(realm)?;
 
-        // A forgotten secret beside certificates would still admit its holders.
+        // A forgotten secret alongside certificates would still admit its holders.
         if sources.certs.is_some() {
             let allow_cookie = certs_env(ALLOW_COOKIE_ENV).map(parse_bool).transpose()?;
             match (settings.allow_cookie.or(allow_cookie), &sources.cookie) {

@@ -1,5 +1,5 @@
 //! Recording and tracing of work that is not a call, such as HTTP requests and jobs. The CLI and
-//! the metrics show it beside the node's calls.
+//! the metrics show it alongside the node's calls.
 
 use std::sync::Arc;
 
