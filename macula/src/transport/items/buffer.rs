@@ -34,26 +34,23 @@ impl ItemBuffer {
 
     /// Appends an item. `write` writes the item or a prefix of it, and returns any remainder that
     /// should not be copied. On error, nothing is appended.
+    #[inline]
     pub fn push<E>(
         &mut self,
         write: impl FnOnce(&mut Vec<u8>) -> Result<Option<Bytes>, E>,
     ) -> Result<(), E> {
         let before = self.tail.len();
         self.tail.extend_from_slice(&[0; 4]);
-        let rest = match write(&mut self.tail) {
-            Ok(rest) => rest.unwrap_or_default(),
-            Err(error) => {
-                self.tail.truncate(before);
-                return Err(error);
-            }
-        };
-        let written = self.tail.len() - before;
-        let length = u32::try_from(written - 4 + rest.len()).unwrap_or(u32::MAX);
+        let rest = write(&mut self.tail).inspect_err(|_| self.tail.truncate(before))?;
+
+        let frame_len = self.tail.len() - before + rest.as_ref().map_or(0, Bytes::len);
+        let length = u32::try_from(frame_len - 4).unwrap_or(u32::MAX);
         if let Some(prefix) = self.tail.get_mut(before..before + 4) {
             prefix.copy_from_slice(&length.to_le_bytes());
         }
-        self.len += written + rest.len();
-        if !rest.is_empty() {
+        self.len += frame_len;
+
+        if let Some(rest) = rest.filter(|rest| !rest.is_empty()) {
             self.freeze_tail();
             self.chunks.push_back(rest);
         }
@@ -133,8 +130,8 @@ impl ItemBuffer {
 
     fn freeze_tail(&mut self) {
         if !self.tail.is_empty() {
-            // The next chunk probably needs the same capacity.
-            let next_buffer = Vec::with_capacity(self.tail.len().min(FLUSH_THRESHOLD));
+            // The next chunk is about as long. Without a margin, its last item would reallocate it.
+            let next_buffer = Vec::with_capacity(self.tail.len().min(FLUSH_THRESHOLD) * 9 / 8);
             self.chunks.push_back(std::mem::replace(&mut self.tail, next_buffer).into());
         }
     }

@@ -147,7 +147,7 @@ impl ReceiveWindow {
             if self.read > 0 {
                 self.size += budget.take(self.size.min(MAX_ITEM_WINDOW.saturating_sub(self.size)));
             }
-        } else if now.saturating_duration_since(self.granted_at) < GRANT_INTERVAL {
+        } else if now < self.next_grant_at() {
             return None;
         }
         self.granted_at = now;
@@ -164,11 +164,16 @@ impl ReceiveWindow {
 
     /// Returns one byte of credit, even beyond the window, at most once per grant interval.
     pub(super) fn grant_for_progress(&mut self, now: Instant) -> Option<u64> {
-        (now.saturating_duration_since(self.granted_at) >= GRANT_INTERVAL).then(|| {
+        (now >= self.next_grant_at()).then(|| {
             self.granted_at = now;
             self.granted += 1;
             1
         })
+    }
+
+    /// The end of the current grant interval.
+    pub(super) fn next_grant_at(&self) -> Instant {
+        self.granted_at + GRANT_INTERVAL
     }
 
     /// Whether any credit has been granted.

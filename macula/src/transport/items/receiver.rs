@@ -1,13 +1,13 @@
 use std::collections::VecDeque;
 use std::fmt;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use quinn::RecvStream;
-use tokio::time::Instant;
+use tokio::time::{Instant, Sleep, sleep_until};
 
 use super::credit::ReceiveWindow;
 use super::{FirstItems, ItemSource, ItemsError};
@@ -24,6 +24,8 @@ pub struct ItemReader {
     link: Arc<PeerLink>,
     id: ItemStreamId,
     window: ReceiveWindow,
+    /// Times the grant interval of an input stream, so that an item costs no clock read.
+    grant_timer: Option<Pin<Box<Sleep>>>,
     frames: FrameDecoder,
     /// Received chunks not yet passed to the frame decoder.
     chunks: VecDeque<Bytes>,
@@ -53,7 +55,12 @@ impl ItemReader {
     pub(crate) fn for_input(link: Arc<PeerLink>, call: u64) -> Self {
         let id = ItemStreamId { call, is_input: true };
         link.expect_items(id);
-        Self::new(link, id, 0)
+        let mut reader = Self::new(link, id, 0);
+
+        // The timer is never polled, so only `reset` starts it.
+        let due = reader.window.next_grant_at();
+        reader.grant_timer.insert(Box::pin(sleep_until(due))).as_mut().reset(due);
+        reader
     }
 
     fn new(link: Arc<PeerLink>, id: ItemStreamId, credit: u64) -> Self {
@@ -64,6 +71,7 @@ impl ItemReader {
             link,
             id,
             window,
+            grant_timer: None,
             frames,
             chunks,
             stream: None,
@@ -101,7 +109,9 @@ impl ItemReader {
                     continue;
                 }
                 Ok(Some(item)) => {
-                    self.report_input_progress();
+                    if self.grant_timer.as_ref().is_some_and(|timer| timer.is_elapsed()) {
+                        self.report_input_progress();
+                    }
                     return Poll::Ready(Ok(Some(item)));
                 }
                 Ok(None) => {}
@@ -176,11 +186,13 @@ impl ItemReader {
     }
 
     /// The caller's idle timeout sees only credit, and one read can buffer thousands of items.
+    #[cold]
     fn report_input_progress(&mut self) {
-        if self.id.is_input
-            && let Some(bytes) = self.window.grant_for_item(Instant::now())
-        {
+        if let Some(bytes) = self.window.grant_for_item(Instant::now()) {
             self.link.lane.push_if_open(&Message::Credit { id: self.id, bytes });
+        }
+        if let Some(timer) = &mut self.grant_timer {
+            timer.as_mut().reset(self.window.next_grant_at());
         }
     }
 

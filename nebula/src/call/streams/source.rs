@@ -296,6 +296,7 @@ impl<S: ShapeOf<R>, R: Send + 'static> ItemFormat for TypedItems<S, R> {
         local.items.poll_recv(cx).map(|item| item.map(|item| Ok(S::split(item))))
     }
 
+    #[inline]
     fn read(item: &Bytes, codec: CallCodec) -> DecodedItem<Self> {
         read_item::<S, R>(item, codec).map(S::split)
     }
@@ -332,6 +333,6 @@ impl<V: Wire> ItemFormat for JsonItems<V> {
         use crate::contract::payload::streams::item::split;
 
         let (_, value) = split(item, codec).map_err(|error| error.to_string())?;
-        serde_json::from_slice(&value).map_err(|error| error.to_string())
+        serde_json::from_slice(value).map_err(|error| error.to_string())
     }
 }

@@ -7,7 +7,6 @@
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
 use std::any::Any;
-use std::cell::Cell;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -35,21 +34,23 @@ const MIN_ZERO_COPY_BYTES: usize = 16 << 10;
 /// # Errors
 ///
 /// Returns a message if the item cannot be encoded.
+#[inline]
 pub(super) fn write_item<S: ShapeOf<R>, R>(
     mut item: R,
-    codec: CallCodec,
+    mut codec: CallCodec,
     items: &mut ItemBuffer,
 ) -> Result<(), String> {
     let long_bytes = take_long_bytes::<S, R>(&mut item, codec);
-    let needs_names = Cell::new(false);
     let max_item_bytes = items.max_item_bytes();
-    let mut write = |format_byte, codec: CallCodec| {
-        items.push(|out| {
+    let mut format_byte = CALL_ENCODING;
+    loop {
+        let mut needs_names = false;
+        let written = items.push(|out| {
             let limit = max_item_bytes.saturating_add(out.len());
             out.push(format_byte);
             catch_panic(|| {
                 with_size_limit(limit, || encode::<S, R>(&item, codec, out))
-                    .inspect_err(|error| needs_names.set(error.needs_names()))
+                    .inspect_err(|error| needs_names = error.needs_names())
             })?;
             if let Some(long_bytes) = &long_bytes {
                 // The length prefix of the empty placeholder takes one byte.
@@ -57,11 +58,11 @@ pub(super) fn write_item<S: ShapeOf<R>, R>(
                 put_byte_string_head(long_bytes.len(), codec.format(), out);
             }
             Ok(long_bytes.clone())
-        })
-    };
-    match write(CALL_ENCODING, codec) {
-        Err(_) if needs_names.get() => write(CBOR_ENCODING, CallCodec::Cbor),
-        written => written,
+        });
+        if !needs_names || format_byte == CBOR_ENCODING {
+            return written;
+        }
+        (format_byte, codec) = (CBOR_ENCODING, CallCodec::Cbor);
     }
 }
 
@@ -85,10 +86,11 @@ fn encode<S: ShapeOf<R>, R>(
 }
 
 /// Splits a received item into its encoding and its value.
-pub(crate) fn split(item: &Bytes, codec: CallCodec) -> Result<(CallCodec, Bytes), Malformed> {
-    match item.first() {
-        Some(&CALL_ENCODING) => Ok((codec, item.slice(1..))),
-        Some(&CBOR_ENCODING) => Ok((CallCodec::Cbor, item.slice(1..))),
+#[inline]
+pub(crate) fn split(item: &[u8], codec: CallCodec) -> Result<(CallCodec, &[u8]), Malformed> {
+    match item {
+        [CALL_ENCODING, value @ ..] => Ok((codec, value)),
+        [CBOR_ENCODING, value @ ..] => Ok((CallCodec::Cbor, value)),
         _ => Err(Malformed::of("unknown item encoding")),
     }
 }
@@ -98,9 +100,10 @@ pub(crate) fn split(item: &Bytes, codec: CallCodec) -> Result<(CallCodec, Bytes)
 /// # Errors
 ///
 /// Returns a message if the item cannot be decoded.
+#[inline]
 pub(crate) fn read_item<S: ShapeOf<R>, R>(item: &Bytes, codec: CallCodec) -> Result<R, String> {
     let (codec, value) = split(item, codec).map_err(|error| error.to_string())?;
-    catch_panic(|| shared_body::read(&value, |bytes| S::decode(bytes, codec.format())))
+    catch_panic(|| shared_body::read(item, |_| S::decode(value, codec.format())))
 }
 
 /// Decodes the items of a method's input stream.

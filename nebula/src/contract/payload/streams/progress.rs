@@ -72,9 +72,11 @@ impl InputProgress {
         self.is_awaited.store(true, Relaxed);
     }
 
+    #[inline]
     pub(super) fn record_item(&self) {
         self.is_awaited.store(false, Relaxed);
-        self.items.fetch_add(1, Relaxed);
+        // A stream has one reader, so the counter needs no atomic addition.
+        self.items.store(self.items.load(Relaxed) + 1, Relaxed);
         self.watcher.get().inspect(|watcher| watcher.wake());
     }
 
