@@ -22,6 +22,7 @@ mod lost_peer;
 mod many;
 mod termination;
 mod termination_matrix;
+mod yielding;
 
 const SECOND: Duration = Duration::from_secs(1);
 

@@ -1,6 +1,7 @@
 //! Uploads a call's input stream to the node that runs the call.
 
 use std::future::poll_fn;
+use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
@@ -8,11 +9,12 @@ use futures_util::FutureExt as _;
 use macula::rpc::{CallInput, ItemBuffer, ItemWriter, RpcError, StartInput};
 use tokio::runtime::Handle;
 use tokio::task::coop::poll_proceed;
+use tokio::task::yield_now;
 
 use crate::call::plan::StreamOptions;
 use crate::contract::payload::codec::CallCodec;
 use crate::contract::payload::streams::input::InputSlot;
-use crate::contract::payload::streams::output::EncodeItems;
+use crate::contract::payload::streams::output::{EncodeItems, ITEMS_PER_YIELD};
 use crate::contract::payload::streams::progress::InputProgress;
 use crate::serve::execution::stream_stop::IdleTimer;
 
@@ -135,19 +137,26 @@ fn poll_send(
     writer: &mut ItemWriter,
     cx: &mut Context<'_>,
 ) -> Poll<Result<(), UploadError>> {
+    let mut count = 0;
     loop {
         // Yield cooperatively, because the caller's stream and the connection may both always be
         // ready.
         ready!(poll_proceed(cx)).made_progress();
-        while !buffer.is_full()
+        while count < ITEMS_PER_YIELD
+            && !buffer.is_full()
             && let Poll::Ready(encoded) = items.poll_encode(codec, buffer, cx)
         {
             let Some(encoded) = encoded else { return Poll::Ready(Ok(())) };
             encoded.map_err(UploadError::Source)?;
+            count += 1;
         }
+
         let is_full = buffer.is_full();
         ready!(writer.poll_flush(buffer, cx)).map_err(|_| UploadError::Stopped)?;
-        if !is_full {
+        if count == ITEMS_PER_YIELD {
+            ready!(pin!(yield_now()).poll(cx));
+            count = 0;
+        } else if !is_full {
             // The next item may never arrive, so also watch for the handler to stop reading.
             return writer.poll_done(cx).map(|_| Err(UploadError::Stopped));
         }

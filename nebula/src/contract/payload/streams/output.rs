@@ -5,6 +5,7 @@
 use std::any::Any;
 use std::future::poll_fn;
 use std::marker::PhantomData;
+use std::ops::ControlFlow;
 use std::pin::pin;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -15,6 +16,7 @@ use futures_util::{Stream, StreamExt};
 use macula::rpc::ItemBuffer;
 use nebula_util::sync::Mutex;
 use tokio::sync::{mpsc, oneshot};
+use tokio::task::yield_now;
 
 use super::item::{CALL_ENCODING, write_item};
 use super::item_errors::ItemErrors;
@@ -27,6 +29,9 @@ use crate::contract::payload::shape::ShapeOf;
 const READ_AHEAD: usize = 1;
 /// The same for a method that also takes a stream, whose caller may pipeline its requests.
 const BIDIRECTIONAL_READ_AHEAD: usize = 64;
+/// The number of items after which a sender yields. The connection's task usually waits for the
+/// same thread, and the receiver should decode one batch while the sender encodes the next.
+pub(crate) const ITEMS_PER_YIELD: u64 = 1024;
 
 /// A type-erased stream of items.
 pub trait EncodeItems: Any + Send {
@@ -165,28 +170,38 @@ pub(crate) async fn send_all<S: ShapeOf<R>, R: Send + 'static>(
         OutputReader::Remote(items) => {
             items.lock().has_begun = true;
             let mut stream = pin!(stream);
-            poll_fn(|cx| poll_encode::<S, R>(stream.as_mut(), items, output, cx)).await;
+            while poll_fn(|cx| poll_encode::<S, R>(stream.as_mut(), items, output, cx))
+                .await
+                .is_continue()
+            {
+                yield_now().await;
+            }
         }
     }
 }
 
-/// Encodes items while the stream is ready and the buffer has capacity. The sending task polls
-/// again when capacity frees up.
+/// Encodes a batch of items, and breaks after the last item. While the buffer is full, no waker is
+/// registered, because the sending task polls again when capacity frees up.
 fn poll_encode<S: ShapeOf<R>, R: 'static>(
     mut stream: std::pin::Pin<&mut impl Stream<Item = R>>,
     encoded: &Mutex<EncodedItems>,
     output @ HandlerOutput { sent, errors, .. }: &HandlerOutput,
     task: &mut TaskContext<'_>,
-) -> Poll<()> {
+) -> Poll<ControlFlow<()>> {
     let mut encoded = encoded.lock();
     let EncodedItems { codec, items, failure, .. } = &mut *encoded;
     while !items.is_full() && failure.is_none() {
         let Some(mut item) = ready!(stream.as_mut().poll_next(task)) else {
-            return Poll::Ready(());
+            return Poll::Ready(ControlFlow::Break(()));
         };
         output.note_error::<S, R>(&mut item);
         *failure = write_output::<S, R>(item, *codec, *errors, items).err();
-        sent.store(sent.load(Relaxed) + 1, Relaxed);
+
+        let count = sent.load(Relaxed) + 1;
+        sent.store(count, Relaxed);
+        if count.is_multiple_of(ITEMS_PER_YIELD) {
+            return Poll::Ready(ControlFlow::Continue(()));
+        }
     }
     Poll::Pending
 }
