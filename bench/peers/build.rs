@@ -19,7 +19,9 @@ fn main() {
         .fold(service("bench", "Echo"), |echo, name| echo.method(method(name, name).build()))
         .method(method("Json", "Raw").build())
         .method(method("Query", "Item").build())
-        .method(method("Download", "Raw").server_streaming().build());
+        .method(method("Download", "Raw").server_streaming().build())
+        .method(method("Produce", "Item").server_streaming().build())
+        .method(method("Consume", "Item").client_streaming().build());
     let worker = service("bench", "Worker").method(method("Work", "Raw").build());
     Builder::new().compile(&[echo.build(), worker.build()]);
     println!("cargo::rerun-if-changed=build.rs");

@@ -11,9 +11,9 @@ use harness::args::Args;
 const USAGE: &str = "\
 use one of
   calls [--workloads ID,…] [--only CANDIDATE,…] [--rounds 11] [--slice MS]
-        [--parts ID,…] [--handlers] [--baseline PROGRAM] [--output FILE]
+        [--parts ID,…] [--targets] [--handlers] [--baseline PROGRAM] [--output FILE]
   idle [--nodes 10] [--seconds 60] [--local-discovery] [--baseline PROGRAM]
-  instructions [--only PREFIX,…] [--accept]
+  instructions [--only PREFIX,…] [--keep DIRECTORY] [--accept]
   overload [--only pool|cpu|inline] [--chart FILE]";
 
 fn main() -> Result<(), Failure> {

@@ -1,25 +1,30 @@
 //! What the handlers of all candidates do.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use futures_util::future::BoxFuture;
 use harness::Failure;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{Notify, mpsc, oneshot};
 use tokio_postgres::{NoTls, Statement};
 
 use crate::messages::{Item, Work};
+use crate::workloads::BURST_CASTS;
 
 /// Creates the table that [`Backend::select`] reads.
 pub const SCHEMA: &str = "create table items (id int8 primary key, name text); \
     insert into items select n, 'item number ' || n from generate_series(0, 9999) n";
 
 #[derive(Clone)]
-pub struct Backend(Arc<Connections>);
+pub struct Backend(Arc<State>);
 
-struct Connections {
+struct State {
     driver: mpsc::UnboundedSender<oneshot::Sender<()>>,
     database: Option<(tokio_postgres::Client, Statement)>,
+    casts: AtomicUsize,
+    burst_handled: Notify,
 }
 
 impl Backend {
@@ -43,7 +48,13 @@ impl Backend {
                 let statement = client.prepare("select name from items where id = $1").await?;
                 database = Some((client, statement));
             }
-            Ok(Self(Arc::new(Connections { driver, database })))
+            let state = State {
+                driver,
+                database,
+                casts: AtomicUsize::new(0),
+                burst_handled: Notify::new(),
+            };
+            Ok(Self(Arc::new(state)))
         })
     }
 
@@ -54,6 +65,18 @@ impl Backend {
         let _ = self.0.driver.send(reply);
         let _ = replied.await;
         value
+    }
+
+    /// Counts a cast as handled.
+    pub fn count_cast(&self) {
+        if (self.0.casts.fetch_add(1, Relaxed) + 1).is_multiple_of(BURST_CASTS) {
+            self.0.burst_handled.notify_one();
+        }
+    }
+
+    /// Waits until a whole burst of casts is handled, so never returns if a cast was lost.
+    pub async fn burst_handled(&self) {
+        self.0.burst_handled.notified().await;
     }
 
     /// Occupies the thread before or after the round trip.

@@ -1,4 +1,4 @@
-//! The workloads of the call benchmark, and their implementations with tarpc and tonic.
+//! The workloads of the call benchmark, and their implementations with tarpc, tonic and NATS.
 //!
 //! This package does not depend on nebula, so it is not rebuilt while nebula is being tuned.
 
@@ -6,6 +6,7 @@ pub mod backend;
 pub mod floor;
 pub mod load;
 pub mod messages;
+pub mod nats;
 pub mod socket;
 pub mod tarpc;
 pub mod tonic;
@@ -17,7 +18,7 @@ use futures_util::{Stream, StreamExt, TryStreamExt};
 use harness::Failure;
 
 use self::messages::Item;
-use self::workloads::{Call, STREAM_ITEMS, majority_of};
+use self::workloads::{Call, majority_of};
 
 /// A client with one connection to each server. Unicast calls go to the first server.
 pub trait Client: Send + Sync + 'static {
@@ -52,16 +53,17 @@ async fn quorum(
     Ok(reply.ok_or("too few servers")?)
 }
 
-/// Reads the stream of a download, and returns its last item.
+/// Reads a stream of `length` items, and returns the last one.
 ///
 /// # Errors
 /// The stream fails or is incomplete.
-pub async fn download<T, E: Into<Failure>>(
+pub async fn last_item<T, E: Into<Failure>>(
     mut items: impl Stream<Item = Result<T, E>> + Unpin,
+    length: usize,
 ) -> Result<T, Failure> {
     let (mut count, mut last) = (0, None);
     while let Some(item) = items.try_next().await.map_err(Into::into)? {
         (count, last) = (count + 1, Some(item));
     }
-    Ok(last.filter(|_| count == STREAM_ITEMS).ok_or("wrong number of items")?)
+    Ok(last.filter(|_| count == length).ok_or("wrong number of items")?)
 }

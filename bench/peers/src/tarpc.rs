@@ -140,14 +140,13 @@ impl Client for Tarpc {
                 Call::All(value) => Call::All(crate::all(each(value).collect()).await?),
                 Call::Quorum(value) => Call::Quorum(crate::quorum(each(value).collect()).await?),
                 Call::Raw(value) => Call::Raw(server.raw(cx, value).await?),
-                Call::OldItem(_) | Call::Download(_) | Call::Work(_) => {
-                    return Err("not supported by tarpc".into());
-                }
+                _ => return Err("not supported by tarpc".into()),
             })
         })
     }
 
     fn supports(&self, call: &Call) -> bool {
-        !matches!(call, Call::OldItem(_) | Call::Download(_) | Call::Work(_))
+        let is_stream = matches!(call, Call::Download(_) | Call::Produce(_) | Call::Consume(_));
+        !is_stream && !call.is_burst() && !matches!(call, Call::OldItem(_) | Call::Work(_))
     }
 }

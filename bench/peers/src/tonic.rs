@@ -15,7 +15,7 @@ use tonic::transport::server::TcpIncoming;
 use tonic::transport::{
     Certificate, Channel, ClientTlsConfig, Endpoint, Identity, Server, ServerTlsConfig,
 };
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response, Status, Streaming};
 use tonic_prost::ProstCodec;
 
 use self::generated::echo_client::EchoClient;
@@ -24,7 +24,7 @@ use crate::Client;
 use crate::backend::Backend;
 use crate::messages::{Embeddings, File, Item, Items, Labels, OldItem, Order, Raw, Series};
 use crate::socket::Listen;
-use crate::workloads::{Call, STREAM_ITEMS};
+use crate::workloads::{Call, LONG_STREAM_ITEMS, STREAM_ITEMS};
 
 const MAX_MESSAGE: usize = 32 << 20;
 const WINDOW: u32 = 24 << 20;
@@ -40,6 +40,7 @@ type Reply<T> = Result<Response<T>, Status>;
 #[tonic::async_trait]
 impl Echo for Backend {
     type DownloadStream = stream::Iter<RepeatN<Result<Raw, Status>>>;
+    type ProduceStream = stream::Iter<RepeatN<Result<Item, Status>>>;
 
     async fn item(&self, request: Request<Item>) -> Reply<Item> {
         Ok(self.echo(request.into_inner()).await.into())
@@ -86,6 +87,15 @@ impl Echo for Backend {
 
     async fn download(&self, request: Request<Raw>) -> Reply<Self::DownloadStream> {
         Ok(stream::iter(repeat_n(Ok(request.into_inner()), STREAM_ITEMS)).into())
+    }
+
+    async fn produce(&self, request: Request<Item>) -> Reply<Self::ProduceStream> {
+        Ok(stream::iter(repeat_n(Ok(request.into_inner()), LONG_STREAM_ITEMS)).into())
+    }
+
+    async fn consume(&self, request: Request<Streaming<Item>>) -> Reply<Item> {
+        let last = crate::last_item(request.into_inner(), LONG_STREAM_ITEMS).await;
+        Ok(last.map_err(Status::from_error)?.into())
     }
 }
 
@@ -158,7 +168,7 @@ async fn old_item(server: Channel, value: OldItem) -> Result<OldItem, Failure> {
 
 impl Client for Tonic {
     fn supports(&self, call: &Call) -> bool {
-        !matches!(call, Call::Work(_))
+        !call.is_burst() && !matches!(call, Call::Work(_))
     }
 
     fn call(&self, call: Call) -> BoxFuture<'_, Result<Call, Failure>> {
@@ -188,10 +198,20 @@ impl Client for Tonic {
                 Call::All(value) => Call::All(crate::all(each(value).collect()).await?),
                 Call::Quorum(value) => Call::Quorum(crate::quorum(each(value).collect()).await?),
                 Call::Raw(bytes) => Call::Raw(server.raw(Raw { bytes }).await?.into_inner().bytes),
-                Call::Work(_) => return Err("not measured with tonic".into()),
                 Call::Download(bytes) => {
                     let items = server.download(Raw { bytes }).await?.into_inner();
-                    Call::Download(crate::download(items).await?.bytes)
+                    Call::Download(crate::last_item(items, STREAM_ITEMS).await?.bytes)
+                }
+                Call::Produce(value) => {
+                    let items = server.produce(value).await?.into_inner();
+                    Call::Produce(crate::last_item(items, LONG_STREAM_ITEMS).await?)
+                }
+                Call::Consume(value) => {
+                    let items = stream::iter(repeat_n(value, LONG_STREAM_ITEMS));
+                    Call::Consume(server.consume(items).await?.into_inner())
+                }
+                Call::Casts(_) | Call::ReadyCasts(_) | Call::Work(_) => {
+                    return Err("not measured with tonic".into());
                 }
             })
         })

@@ -1,5 +1,7 @@
 //! The rows of the benchmark.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use harness::Failure;
 use serde_json::{Value, json};
@@ -11,6 +13,8 @@ use crate::messages::{
 
 pub const SERVERS: usize = 3;
 pub const STREAM_ITEMS: usize = 256;
+pub const LONG_STREAM_ITEMS: usize = 100_000;
+pub const BURST_CASTS: usize = 10_000;
 
 /// A method and its argument, which is also the expected reply.
 #[derive(Clone, PartialEq)]
@@ -35,7 +39,30 @@ pub enum Call {
     Raw(Bytes),
     /// The reply is a stream of [`STREAM_ITEMS`] copies.
     Download(Bytes),
+    /// The reply is a stream of [`LONG_STREAM_ITEMS`] copies.
+    Produce(Item),
+    /// The argument is such a stream, and the reply is its last item.
+    Consume(Item),
+    /// [`BURST_CASTS`] casts, and then a call that returns when all of them are handled.
+    Casts(Bytes),
+    /// The same, to a handler that does not await.
+    ReadyCasts(Bytes),
     Work(Work),
+}
+
+impl Call {
+    /// The number of operations that the call counts as: its casts, its items, or one.
+    pub fn operations(&self) -> usize {
+        match self {
+            Self::Produce(_) | Self::Consume(_) => LONG_STREAM_ITEMS,
+            Self::Casts(_) | Self::ReadyCasts(_) => BURST_CASTS,
+            _ => 1,
+        }
+    }
+
+    pub fn is_burst(&self) -> bool {
+        matches!(self, Self::Casts(_) | Self::ReadyCasts(_))
+    }
 }
 
 #[derive(Clone, Copy)]
@@ -95,6 +122,21 @@ pub fn messages() -> Vec<Workload> {
     ]
 }
 
+/// The rows for which nebula has a target.
+pub fn targets() -> Vec<Workload> {
+    let mut rows = messages();
+    rows.retain(|row| ["item-1", "item-64", "all-32", "quorum-32"].contains(&row.id.as_str()));
+    rows.extend([
+        row("casts", Callers(1), "a cast of 100 B", || Call::Casts(bytes(100))),
+        row("casts-ready", Callers(1), "a cast of 100 B, no await", || {
+            Call::ReadyCasts(bytes(100))
+        }),
+        row("download", Callers(1), "an item of a download", || Call::Produce(item(7))),
+        row("upload", Callers(1), "an item of an upload", || Call::Consume(item(7))),
+    ]);
+    rows
+}
+
 /// The rows with expensive handlers, which compare two builds of nebula.
 pub fn handlers() -> Vec<Workload> {
     let mut rows = Vec::new();
@@ -122,9 +164,9 @@ impl Workload {
     /// # Errors
     /// No workload has this id.
     pub fn find(id: &str) -> Result<Self, Failure> {
-        let all = || messages().into_iter().chain(handlers());
+        let all = || messages().into_iter().chain(targets()).chain(handlers());
         all().find(|workload| workload.id == id).ok_or_else(|| {
-            let ids: Vec<_> = all().map(|workload| workload.id).collect();
+            let ids = Vec::from_iter(BTreeSet::from_iter(all().map(|workload| workload.id)));
             format!("unknown workload `{id}`; use one of {}", ids.join(", ")).into()
         })
     }

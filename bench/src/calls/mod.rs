@@ -1,4 +1,4 @@
-//! `-- calls`: nebula, tarpc and tonic with ordinary messages and handlers, in interleaved rounds.
+//! `-- calls`: nebula and its peers with ordinary messages and handlers, in interleaved rounds.
 
 mod namespaces;
 pub mod nebula;
@@ -18,6 +18,7 @@ use self::namespaces::Namespace;
 use self::report::{Round, Row};
 
 /// One cluster, and its tables.
+#[derive(Clone, Copy)]
 struct Part {
     id: &'static str,
     title: &'static str,
@@ -57,6 +58,27 @@ const PARTS: [Part; 7] = [
     Part { id: "tls-30", servers: 30, workloads: MULTICAST, ..TLS },
     NAMESPACES,
 ];
+const QUIC: Part = Part { id: "quic", title: "QUIC on loopback, and the peers on TLS", ..UNIX };
+const TEN_SERVERS: Part = Part { servers: 10, workloads: MULTICAST, ..UNIX };
+/// The parts of `--targets`, which have only the peers that a target names.
+const TARGET_PARTS: [Part; 6] = [
+    Part { candidates: &["nebula-unix", "tarpc-unix", "tonic-unix", "nats-plain"], ..UNIX },
+    Part { id: "unix-10", candidates: &["nebula-unix", "tarpc-unix"], ..TEN_SERVERS },
+    Part { candidates: &["nebula-tcp", "tarpc-tcp", "tonic-tcp", "nats-tcp"], ..TLS },
+    Part {
+        id: "tls-10",
+        title: TLS.title,
+        candidates: &["nebula-tcp", "tarpc-tcp"],
+        ..TEN_SERVERS
+    },
+    Part { candidates: &["nebula-quic", "tarpc-tcp", "tonic-tcp", "nats-tcp"], ..QUIC },
+    Part {
+        id: "quic-10",
+        title: QUIC.title,
+        candidates: &["nebula-quic", "tarpc-tcp"],
+        ..TEN_SERVERS
+    },
+];
 /// The rounds of an open-loop workload last at least this long in total.
 const OPEN_LOOP_MILLIS: u64 = 5000;
 
@@ -69,22 +91,26 @@ struct Candidate {
 }
 
 pub fn run(mut args: Args) -> Result<(), Failure> {
-    let rounds: usize = args.number_option("--rounds", 11)?;
+    let is_targets = args.flag("--targets");
+    let rounds: usize = args.number_option("--rounds", if is_targets { 9 } else { 11 })?;
     let slice: u64 = args.number_option("--slice", 80)?;
     let only = args.option("--only").unwrap_or_default();
     let (baseline, output) = (args.option("--baseline"), args.option("--output"));
     let workloads: Vec<_> = match args.option("--workloads") {
         Some(ids) => ids.split(',').map(Workload::find).collect::<Result<_, _>>()?,
+        None if is_targets => workloads::targets(),
         None if args.flag("--handlers") => workloads::handlers(),
         None => workloads::messages(),
     };
+    let known_parts: &[Part] = if is_targets { &TARGET_PARTS } else { &PARTS };
     let find_part = |id: &str| {
-        let unknown = || format!("unknown part `{id}`; use one of {:?}", PARTS.map(|it| it.id));
-        PARTS.into_iter().find(|part| part.id == id).ok_or_else(unknown)
+        let ids = Vec::from_iter(known_parts.iter().map(|part| part.id));
+        let part = known_parts.iter().copied().find(|part| part.id == id);
+        part.ok_or_else(|| format!("unknown part `{id}`; use one of {ids:?}"))
     };
     let parts: Vec<_> = match args.option("--parts") {
         Some(ids) => ids.split(',').map(find_part).collect::<Result<_, _>>()?,
-        None => PARTS.into(),
+        None => known_parts.to_vec(),
     };
     args.end()?;
     if rounds == 0 || slice == 0 {
@@ -107,7 +133,9 @@ pub fn run(mut args: Args) -> Result<(), Failure> {
     for part in parts {
         let is_in_part = |it: &&Workload| part.workloads.is_none_or(|ids| ids.contains(&&*it.id));
         let workloads = Vec::from_iter(workloads.iter().filter(is_in_part));
-        let names = Vec::from_iter(part.candidates.iter().copied().filter(is_chosen));
+        let mut names = Vec::from_iter(part.candidates.iter().copied().filter(is_chosen));
+        let has_casts = workloads.iter().any(|workload| (workload.call)().is_burst());
+        names.retain(|name| has_casts || !is_nats(name));
         if workloads.is_empty() || names.is_empty() {
             continue;
         }
@@ -130,6 +158,10 @@ pub fn run(mut args: Args) -> Result<(), Failure> {
     }
     print!("{text}");
     Ok(output.map_or(Ok(()), |path| std::fs::write(path, text))?)
+}
+
+fn is_nats(candidate: &str) -> bool {
+    candidate.starts_with("nats-")
 }
 
 fn measure<'a>(
@@ -179,18 +211,25 @@ impl Candidate {
             }
         };
         let (mut servers, mut addrs) = (Vec::new(), Vec::<String>::new());
+        let mut ids = Vec::new();
+        // NATS has one subscriber, whose broker is metered too.
+        let count = if is_nats(name) { 1 } else { count };
         for _ in 0..count {
             let mut words = [&["server", name], options].concat();
             words.extend(addrs.first().map(String::as_str));
             let mut server = start(namespaces.map(|[servers, _]| servers), &words)?;
             addrs.push(server.line()?);
+            if is_nats(name) {
+                let [broker] = server.order("broker")?;
+                ids.push(broker as u32);
+            }
             servers.push(server);
         }
         let mut words = vec!["client", name];
         words.extend(addrs.iter().map(String::as_str));
         let mut client = start(namespaces.map(|[_, client]| client), &words)?;
         client.line()?;
-        let ids: Vec<_> = servers.iter().chain([&client]).map(Process::id).collect();
+        ids.extend(servers.iter().chain([&client]).map(Process::id));
         Ok(Self { name, client, meter: Meter::with(&ids), _servers: servers })
     }
 

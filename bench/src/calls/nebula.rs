@@ -1,12 +1,13 @@
 //! The workloads with nebula's defaults.
 
+use std::convert::Infallible;
 use std::iter::repeat_n;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use futures_util::{Stream, stream};
+use futures_util::{Stream, StreamExt, stream};
 use harness::Failure;
 use macula::Transport;
 use macula::identity::NodeId;
@@ -15,7 +16,7 @@ use nebula::{NodeBuilder, Selector};
 use peers::Client;
 use peers::backend::Backend;
 use peers::messages::{Embeddings, File, Item, Items, Labels, Order, Series, Work};
-use peers::workloads::{Call, STREAM_ITEMS, majority_of};
+use peers::workloads::{BURST_CASTS, Call, LONG_STREAM_ITEMS, STREAM_ITEMS, majority_of};
 use serde_json::Value;
 
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(20);
@@ -49,6 +50,16 @@ trait Echo {
     async fn raw(&self, value: Bytes) -> Bytes;
     #[api]
     async fn download(&self, value: Bytes) -> impl Stream<Item = Bytes>;
+    #[api]
+    async fn produce(&self, value: Item) -> impl Stream<Item = Item>;
+    #[api]
+    async fn consume(&self, values: Incoming<Item>) -> Option<Item>;
+    #[api]
+    async fn record(&self, value: Bytes);
+    #[api]
+    async fn record_ready(&self, value: Bytes);
+    #[api]
+    async fn await_burst(&self);
 }
 
 /// The contract as an older caller has it.
@@ -117,6 +128,27 @@ impl Echo for Backend {
 
     async fn download(&self, value: Bytes) -> impl Stream<Item = Bytes> {
         stream::iter(repeat_n(value, STREAM_ITEMS))
+    }
+
+    async fn produce(&self, value: Item) -> impl Stream<Item = Item> {
+        stream::iter(repeat_n(value, LONG_STREAM_ITEMS))
+    }
+
+    async fn consume(&self, values: Incoming<Item>) -> Option<Item> {
+        peers::last_item(values.map(Ok::<Item, Infallible>), LONG_STREAM_ITEMS).await.ok()
+    }
+
+    async fn record(&self, value: Bytes) {
+        self.echo(value).await;
+        self.count_cast();
+    }
+
+    async fn record_ready(&self, _value: Bytes) {
+        self.count_cast();
+    }
+
+    async fn await_burst(&self) {
+        self.burst_handled().await;
     }
 }
 
@@ -215,7 +247,30 @@ impl Client for Nebula {
                 Call::Work(value) => Call::Work(server.work(value).await?),
                 Call::Raw(value) => Call::Raw(server.raw(value).await?),
                 Call::Download(value) => {
-                    Call::Download(peers::download(server.download(value).await?).await?)
+                    let items = server.download(value).await?;
+                    Call::Download(peers::last_item(items, STREAM_ITEMS).await?)
+                }
+                Call::Produce(value) => {
+                    let items = server.produce(value).await?;
+                    Call::Produce(peers::last_item(items, LONG_STREAM_ITEMS).await?)
+                }
+                Call::Consume(value) => {
+                    let items = stream::iter(repeat_n(value, LONG_STREAM_ITEMS));
+                    Call::Consume(server.consume(items).await?.ok_or("wrong number of items")?)
+                }
+                Call::Casts(value) => {
+                    for _ in 0..BURST_CASTS {
+                        server.record(value.clone()).cast().await?;
+                    }
+                    server.await_burst().await?;
+                    Call::Casts(value)
+                }
+                Call::ReadyCasts(value) => {
+                    for _ in 0..BURST_CASTS {
+                        server.record_ready(value.clone()).cast().await?;
+                    }
+                    server.await_burst().await?;
+                    Call::ReadyCasts(value)
                 }
             })
         })

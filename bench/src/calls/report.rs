@@ -5,7 +5,7 @@
 
 use harness::Failure;
 use harness::versions::locked;
-use peers::workloads::{Call, Load, Workload};
+use peers::workloads::{Load, Workload};
 
 #[derive(Clone)]
 pub struct Round {
@@ -43,16 +43,13 @@ pub fn part(title: &str, names: &[&str], rows: &[Row]) -> String {
     let fallbacks = rounds().filter(|round| !round.is_on_transport).count();
     let (open, closed): (Vec<_>, Vec<_>) =
         rows.iter().partition(|row| matches!(row.workload.load, Load::Rate(_)));
-    let has_work = |row: &&Row| {
-        row.workload.mixed_in.is_some() || matches!((row.workload.call)(), Call::Work(_))
-    };
-    let with_tail = Vec::from_iter(rows.iter().filter(has_work).chain(open.iter().copied()));
+    let all = Vec::from_iter(rows);
     format!(
         "\n## {title}\n\nOther processes kept {others:.2} cores busy in the median round. \
          Rounds in which a link fell back to QUIC: {fallbacks}.\n{}{}{}{}",
         table("calls per second", names, &closed, |row| row.by_round(|round| round.rate)),
         table("median in µs", names, &open, |row| row.percentile(0)),
-        table("p99 in µs", names, &with_tail, |row| row.percentile(1)),
+        table("p99 in µs", names, &all, |row| row.percentile(1)),
         table("CPU time per call in µs", names, &closed, |row| row.by_round(|it| it.cpu_micros)),
     )
 }
@@ -85,7 +82,8 @@ fn table(title: &str, names: &[&str], rows: &[&Row], values: fn(&Row) -> Values)
         };
         let medians = rounds.iter().map(|rounds| {
             let [_, median, _] = quartiles(rounds.iter().copied())?;
-            Some(format!("{median:.*}", usize::from(median < 100.0)))
+            let decimals = usize::from(median < 100.0) + usize::from(median < 2.0);
+            Some(format!("{median:.decimals$}"))
         });
         let ratios = rounds[1..].iter().map(|other| {
             let ratios = rounds[0].iter().zip(other).map(|(a, b)| a / b);

@@ -8,9 +8,10 @@ use harness::args::Args;
 use harness::{Failure, orders};
 use macula::Transport;
 use peers::backend::Backend;
+use peers::nats::Broker;
 use peers::socket::Listen;
 use peers::workloads::Workload;
-use peers::{floor, load, tarpc, tonic};
+use peers::{floor, load, nats, tarpc, tonic};
 use tokio::runtime::Runtime;
 
 use super::nebula;
@@ -22,7 +23,8 @@ const LINK_TIMEOUT: Duration = Duration::from_secs(40);
 fn candidate(args: &mut Args) -> Result<(String, Transport, Runtime), Failure> {
     let id = args.next().unwrap_or_default();
     let (library, transport) = match id.split_once('-') {
-        Some((library, "unix")) => (library, Transport::Unix),
+        // NATS has no Unix sockets, so its unencrypted transport is plain TCP.
+        Some((library, "unix") | (library @ "nats", "plain")) => (library, Transport::Unix),
         Some((library, "tcp")) => (library, Transport::Tcp),
         Some((library, "quic")) => (library, Transport::Quic),
         _ => return Err(format!("unknown candidate `{id}`").into()),
@@ -46,9 +48,15 @@ pub fn server(mut args: Args) -> Result<(), Failure> {
         Transport::Unix => Listen::Unix(format!("{sockets}/{name}")),
         _ => Listen::Tls(ip),
     };
+    let start_broker = || Broker::start(sockets.as_ref(), transport != Transport::Unix);
+    let broker = (library == "nats").then(start_broker).transpose()?;
+
     let mut node = None;
     let addr = runtime.block_on(async {
         let backend = Backend::start(args.option("--postgres")).await?;
+        if let Some(broker) = &broker {
+            return nats::serve(broker.addr.clone(), backend).await;
+        }
         match library.as_str() {
             "floor" => floor::serve(listen, backend).await,
             "tarpc" => tarpc::serve(listen, backend).await,
@@ -61,7 +69,9 @@ pub fn server(mut args: Args) -> Result<(), Failure> {
         }
     })?;
     orders::ready(&addr)?;
-    orders::carry_out(|_, _| Ok(Vec::new()))
+
+    // The only order asks for the broker's process id.
+    orders::carry_out(|_, _| Ok(broker.iter().map(|broker| f64::from(broker.id())).collect()))
 }
 
 /// `client CANDIDATE [--ip IP] SERVER…`
@@ -71,6 +81,7 @@ pub fn client(mut args: Args) -> Result<(), Failure> {
     let addrs = Vec::from_iter(args);
     let client = match library.as_str() {
         "floor" => runtime.block_on(floor::connect(addrs))?,
+        "nats" => runtime.block_on(nats::connect(addrs))?,
         "tarpc" => runtime.block_on(tarpc::connect(addrs))?,
         "tonic" => runtime.block_on(tonic::connect(addrs))?,
         _ => {
@@ -91,13 +102,19 @@ pub fn client(mut args: Args) -> Result<(), Failure> {
                 .into());
         }
         let workload = &Workload::find(&words.next().unwrap_or_default())?;
+        if order == "repeat" {
+            let times = words.number("the number of repetitions")?;
+            runtime.block_on(load::repeat(Arc::clone(&client), workload, times))?;
+            return Ok(vec![client.is_on_transport(&(workload.call)()).into()]);
+        }
         let time = Duration::from_millis(words.number("the duration")?);
         let (call, run) = ((workload.call)(), || load::run(&runtime, &client, workload, time));
         if order == "run" {
             let load::Sample { elapsed, latencies } = run()?;
             all_latencies.extend(&latencies);
             let is_on_transport = client.is_on_transport(&call).into();
-            return Ok(vec![latencies.len() as f64, elapsed.as_secs_f64(), is_on_transport]);
+            let operations = latencies.len() * call.operations();
+            return Ok(vec![operations as f64, elapsed.as_secs_f64(), is_on_transport]);
         }
         if !client.supports(&call) {
             return Ok(vec![0.0]);

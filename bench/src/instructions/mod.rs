@@ -4,15 +4,16 @@
 //! and `misses-…` the misses of a simulated instruction cache.
 //!
 //! Each operation runs in separate processes with two different repetition counts, so that the
-//! difference excludes the startup cost.
+//! difference excludes the startup cost. The [`units`] run once, and count only their calls.
 
-mod caller;
 mod local;
 mod remote;
+mod sides;
+mod units;
 mod views;
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use harness::Failure;
@@ -24,6 +25,7 @@ use self::local::{here, snapshots_and_selectors, through, waiting};
 use self::remote::{
     over, remote, with_certificates, with_keys, with_names, with_relay_sockets, workload,
 };
+use self::units::UNITS;
 
 /// The operations, and the number of repetitions of each.
 const OPERATIONS: &[(&str, u32)] = &[
@@ -86,38 +88,59 @@ const TOLERANCE: f64 = 0.03;
 const TOLERANCE_REMOTE: f64 = 0.08;
 const TOLERANCE_SYSCALLS: f64 = 0.15;
 
-/// `instructions [--only PREFIX,…] [--accept]`.
+/// `instructions [--only PREFIX,…] [--keep DIRECTORY] [--accept]`.
 ///
 /// # Errors
-/// Valgrind or strace is missing, or an operation exceeds its baseline by more than the tolerance.
+/// Valgrind or strace is missing, or an operation exceeds its budget, or its baseline by more than
+/// the tolerance.
 pub fn run(mut args: Args) -> Result<(), Failure> {
     let accept = args.flag("--accept");
     let only = args.option("--only").unwrap_or_default();
+    let keep = args.option("--keep").map(PathBuf::from);
     args.end()?;
+    keep.iter().try_for_each(std::fs::create_dir_all)?;
+
+    let units = UNITS.iter().map(|unit| (unit.name, unit.times));
+    let operations = Vec::from_iter(units.chain(OPERATIONS.iter().copied()));
     let is_chosen = |name: &str| only.split(',').any(|prefix| name.starts_with(prefix));
-    if !OPERATIONS.iter().any(|(name, _)| is_chosen(name)) {
+    if !operations.iter().any(|(name, _)| is_chosen(name)) {
         return Err(format!("no operation starts with `{only}`; see instructions.txt").into());
     }
     let path = PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/instructions.txt"));
     let known = read(&std::fs::read_to_string(&path).unwrap_or_default())?;
     let (mut lines, mut over) = (String::new(), Vec::new());
-    println!("| operation | instructions | before | |");
-    println!("|---|---:|---:|---|");
-    for &(name, times) in OPERATIONS {
+    let mut over_budget = Vec::new();
+    println!("| operation | instructions | before | budget | |");
+    println!("|---|---:|---:|---:|---|");
+    for (name, times) in operations {
         let before = known.get(name).copied();
         if !is_chosen(name) {
             lines.extend(before.map(|count| format!("{name} {count}\n")));
             continue;
         }
-        let (measure, allowed): (fn(_, _) -> _, _) = match name.split('-').next() {
+        let (measure, allowed): (Measure, _) = match name.split('-').next() {
             Some("syscalls") => (system_calls, TOLERANCE_SYSCALLS),
             Some("misses") => (cache_misses, TOLERANCE_SYSCALLS),
-            Some("caller") => (caller_instructions, TOLERANCE_REMOTE),
+            Some("caller" | "per") => (side_instructions, TOLERANCE_REMOTE),
             Some("remote" | "calls") => (instructions, TOLERANCE_REMOTE),
             _ => (instructions, TOLERANCE),
         };
-        let (few, many) = (measure(name, times)?, measure(name, 3 * times)?);
-        let each = many.saturating_sub(few) as f64 / f64::from(2 * times);
+        let profile = keep
+            .as_ref()
+            .map_or_else(|| PathBuf::from("/dev/null"), |directory| directory.join(name));
+        let unit = UNITS.iter().find(|unit| unit.name == name);
+        let each = if let Some(unit) = unit {
+            measure(&unit.operation(), times, &profile)? as f64 / unit.count()? as f64
+        } else {
+            let few = measure(name, times, &profile)?;
+            let many = measure(name, 3 * times, &profile)?;
+            many.saturating_sub(few) as f64 / f64::from(2 * times)
+        };
+
+        let budget = unit.and_then(|unit| unit.budget);
+        if budget.is_some_and(|budget| each > budget) {
+            over_budget.push(name);
+        }
         let verdict = match before {
             Some(before) if each > before * (1.0 + allowed) => {
                 over.push(name);
@@ -128,11 +151,15 @@ pub fn run(mut args: Args) -> Result<(), Failure> {
             None => "new",
         };
         let before = before.map_or("–".to_owned(), |before| format!("{before:.0}"));
-        println!("| {name} | {each:.0} | {before} | {verdict} |");
+        let budget = budget.map_or(String::new(), |budget| format!("{budget:.0}"));
+        println!("| {name} | {each:.0} | {before} | {budget} | {verdict} |");
         lines.push_str(&format!("{name} {each:.0}\n"));
     }
     if accept {
         return Ok(std::fs::write(path, lines)?);
+    }
+    if !over_budget.is_empty() {
+        return Err(format!("over budget: {}", over_budget.join(", ")).into());
     }
     match over.as_slice() {
         [] => Ok(()),
@@ -150,26 +177,36 @@ fn read(text: &str) -> Result<BTreeMap<String, f64>, Failure> {
     pairs.map(|(name, count)| Ok((name.to_owned(), count.trim().parse()?))).collect()
 }
 
+/// Counts the events of a repeated operation. The path is for callgrind's profile.
+type Measure = fn(&str, u32, &Path) -> Result<u64, Failure>;
+
 /// The number of instructions of a process that repeats an operation.
-fn instructions(name: &str, times: u32) -> Result<u64, Failure> {
-    callgrind(name, times, &[], "Ir")
+fn instructions(name: &str, times: u32, profile: &Path) -> Result<u64, Failure> {
+    callgrind(name, times, profile, &[], "Ir")
 }
 
 /// The instructions of the calls alone, because the wait for the links takes varying time.
-fn caller_instructions(name: &str, times: u32) -> Result<u64, Failure> {
-    callgrind(name, times, &[caller::TOGGLE_COLLECT], "Ir")
+fn side_instructions(name: &str, times: u32, profile: &Path) -> Result<u64, Failure> {
+    callgrind(name, times, profile, &[sides::TOGGLE_COLLECT], "Ir")
 }
 
 /// The misses of a first-level instruction cache of 32 KiB, whichever this machine has.
-fn cache_misses(name: &str, times: u32) -> Result<u64, Failure> {
-    let options = [caller::TOGGLE_COLLECT, "--cache-sim=yes", "--I1=32768,8,64"];
-    callgrind(name, times, &options, "I1mr")
+fn cache_misses(name: &str, times: u32, profile: &Path) -> Result<u64, Failure> {
+    let options = [sides::TOGGLE_COLLECT, "--cache-sim=yes", "--I1=32768,8,64"];
+    callgrind(name, times, profile, &options, "I1mr")
 }
 
 /// Repeats an operation under callgrind, and returns its count of `event`.
-fn callgrind(name: &str, times: u32, options: &[&str], event: &str) -> Result<u64, Failure> {
+fn callgrind(
+    name: &str,
+    times: u32,
+    profile: &Path,
+    options: &[&str],
+    event: &str,
+) -> Result<u64, Failure> {
     let output = Command::new("valgrind")
-        .args(["--tool=callgrind", "--callgrind-out-file=/dev/null"])
+        .arg("--tool=callgrind")
+        .arg(format!("--callgrind-out-file={}", profile.display()))
         .args(options)
         .arg("--")
         .arg(std::env::current_exe()?)
@@ -184,13 +221,13 @@ fn callgrind(name: &str, times: u32, options: &[&str], event: &str) -> Result<u6
         line.map_or("", |(_, columns)| columns).split_whitespace()
     };
     match columns("Events    :").zip(columns("Collected :")).find(|(name, _)| *name == event) {
-        Some((_, count)) if output.status.success() => Ok(count.parse()?),
+        Some((_, count)) if output.status.success() && count != "0" => Ok(count.parse()?),
         _ => Err(format!("`count {name}` failed under valgrind:\n{text}").into()),
     }
 }
 
 /// The number of system calls of a process that repeats an operation.
-fn system_calls(name: &str, times: u32) -> Result<u64, Failure> {
+fn system_calls(name: &str, times: u32, _profile: &Path) -> Result<u64, Failure> {
     let output = Command::new("strace")
         .args(["--follow-forks", "--summary-only", "--summary-columns=calls,name", "--"])
         .arg(std::env::current_exe()?)
@@ -242,7 +279,8 @@ pub fn count(mut args: Args) -> Result<(), Failure> {
         "syscalls-unix-times-100" => over(Transport::Unix, 100 * times, 64),
         _ => match name.split_once('-') {
             Some(("calls", id)) => runtime.block_on(workload(id, times)),
-            Some(("caller" | "misses", operation)) => caller::count(operation, times),
+            Some(("caller" | "misses", operation)) => sides::caller(operation, times),
+            Some(("server", id)) => sides::server(id, times),
             _ => Err(format!("unknown operation `{name}`").into()),
         },
     }
