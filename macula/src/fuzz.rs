@@ -18,7 +18,7 @@ use crate::identity::{Cookie, NodeId, SecretKey};
 use crate::join::{Seed, local};
 use crate::membership::{Member, MemberClaim, MembershipInput, Packet, RecordVersionHint, feed};
 use crate::rpc::signed::fuzz as signed;
-use crate::rpc::{Answer, Headers};
+use crate::rpc::{Answer, Headers, Reason, StreamLimit};
 use crate::transport::relay::frame::RelayFrame;
 use crate::transport::relay::node_addr::NodeIdPrefix;
 use crate::transport::tunnel::framing::{complete_len, first_datagram, put_datagram};
@@ -210,6 +210,8 @@ fn messages() -> Vec<Vec<u8>> {
     let _ = headers.insert("tenant", "Zürich");
     let _ =
         headers.insert("traceparent", "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01");
+    headers.set_field(&Reason::Unavailable("loading".into()));
+    headers.set_field(&StreamLimit(1000));
     let request = |headers| Message::Request {
         id: 300,
         method: 7,

@@ -195,8 +195,8 @@ pub(crate) const MAX_LANE_BODY_BYTES: usize = 96 << 10;
 /// Maximum size of a frame received on a lane: 128 KiB. Lanes also carry directory records, which
 /// can be larger than any call on a lane.
 pub(crate) const MAX_LANE_FRAME_BYTES: usize = 128 << 10;
-/// Maximum bytes of a frame beyond its body, for headers and a few fields.
-pub(crate) const FRAME_OVERHEAD: usize = 20 << 10;
+/// Maximum bytes of a frame beyond its body, for headers, fields and a few numbers.
+pub(crate) const FRAME_OVERHEAD: usize = 26 << 10;
 /// The largest body whose frame length fits into its 32-bit field.
 const MAX_BODY_BYTES: usize = u32::MAX as usize - FRAME_OVERHEAD;
 const _: () = assert!(MAX_LANE_BODY_BYTES + FRAME_OVERHEAD <= MAX_LANE_FRAME_BYTES);

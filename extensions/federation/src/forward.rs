@@ -14,17 +14,15 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use nebula::Status;
 use nebula::extend::bridging::Gate;
-use nebula::extend::bridging::TURNS_HEADER;
 use nebula::extend::bridging::{
-    CLUSTERS_METADATA, Hop, KNOWN_CLUSTERS_METADATA, Target, VERSION_HEADER, VERSIONS_METADATA,
-    VIA_HEADER, method_id, ordered_key,
+    CLUSTERS_METADATA, Hop, KNOWN_CLUSTERS_METADATA, RequiredVersion, Target, VERSIONS_METADATA,
+    VIA_HEADER, WaitingActors, method_id, ordered_key,
 };
 use nebula::extend::bridging::{
     Handled, Handler, HandlerError, HandlerFuture, Incoming, Method, Service,
 };
 use nebula::nodes::VersionRequirement;
 use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
 
 use crate::audience;
 use crate::names::{CallPath, routing_loop_message};
@@ -79,7 +77,8 @@ impl Route {
         let Incoming { method, body, headers, caller, .. } = call;
         let local_cluster = &self.bridge.cluster;
         let via = CallPath::from_header(headers.get(VIA_HEADER));
-        let version = headers.get(VERSION_HEADER).map(str::parse::<VersionRequirement>).transpose();
+        let version = headers.checked_field::<RequiredVersion>()?;
+        let version = version.map(|version| version.0.parse::<VersionRequirement>()).transpose();
         let version = version.map_err(|error| HandlerError::Malformed(error.to_string()))?;
 
         let mut quota = None;
@@ -123,10 +122,10 @@ impl Route {
                     share.map_err(|retry_after| HandlerError::Overloaded { retry_after })?;
                 quota = Some(CallQuota { usage: cluster_usage, method_id: id, share });
 
-                headers.remove(VERSION_HEADER);
-                // This header names actors of the caller's cluster, whose keys may collide with
+                headers.take_field::<RequiredVersion>();
+                // This field names actors of the caller's cluster, whose keys may collide with
                 // those of local actors.
-                headers.remove(TURNS_HEADER);
+                headers.take_field::<WaitingActors>();
             }
         }
 
@@ -197,10 +196,6 @@ impl Hop for BridgedCall {
     fn pace(&self, bytes: usize) -> Duration {
         let Some(CallQuota { usage, method_id, .. }) = &self.quota else { return Duration::ZERO };
         usage.charge(Flow::Items(*method_id), bytes)
-    }
-
-    fn stopping(&self) -> &CancellationToken {
-        &self.route.bridge.stopping
     }
 }
 

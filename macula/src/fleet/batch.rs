@@ -249,7 +249,7 @@ async fn distribute(
             return RpcError::Aborted;
         };
         if let Message::Reply { status, headers, body, load, .. } = message {
-            let bytes = u32::try_from(body.len() + headers.block().len()).unwrap_or(u32::MAX);
+            let bytes = u32::try_from(body.len() + headers.block_len()).unwrap_or(u32::MAX);
             let permit = Arc::clone(&buffer).acquire_many_owned(bytes.min(BUFFERED_BYTES)).await;
             let result = reply_to_result(status, body);
             entry.finish(

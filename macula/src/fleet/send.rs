@@ -117,7 +117,7 @@ impl Mesh {
             method_id: request.method,
             key: std::mem::take(&mut request.key),
             selector: &address.selector,
-            headers: std::mem::take(&mut request.headers).block().as_bytes(),
+            headers: &std::mem::take(&mut request.headers).to_block(),
             nonce: rand::random(),
         });
         tail.splice(..0, [claims, std::mem::take(&mut request.body)]);

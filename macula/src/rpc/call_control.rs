@@ -32,6 +32,7 @@ use crate::limits::MAX_TIME_LEFT;
 use crate::transport::items::{ItemBuffer, ItemReader, ItemWriter, ItemsError};
 use crate::transport::link::PeerLink;
 use crate::wire::Message;
+use crate::wire::headers::fields::Field;
 use crate::wire::headers::{HeaderError, Headers};
 
 /// Handle to a running call: its extensible deadline, its cancellation and its reply headers.
@@ -482,15 +483,25 @@ impl CallControl {
         self.set_reply_header(|reply_headers| reply_headers.insert_from_body(key, value))
     }
 
+    /// Like [`reply_header`](Self::reply_header), for a field.
+    pub fn reply_field(&self, field: &impl Field) -> bool {
+        self.set_reply_header(|reply_headers| Ok(reply_headers.set_field(field))) == Ok(true)
+    }
+
+    /// Like [`reply_header_of_body`](Self::reply_header_of_body), for a field.
+    pub fn reply_field_of_body(&self, field: &impl Field) -> bool {
+        self.set_reply_header(|headers| Ok(headers.set_field_from_body(field))) == Ok(true)
+    }
+
     /// Abandons the body while the call continues. The [body's headers](Self::reply_header_of_body)
     /// are removed, which restores any [other headers](Self::reply_header) that they replaced.
     pub fn give_up_body(&self) {
         self.0.state.lock().reply_headers.abandon_body();
     }
 
-    /// Removes all headers that have been set for the reply.
-    pub fn clear_reply_headers(&self) {
-        self.0.state.lock().reply_headers.clear();
+    /// For a proxy: replaces the reply headers and fields by those of the reply that it forwards.
+    pub fn replace_reply_headers(&self, headers: Headers) {
+        self.0.state.lock().reply_headers.replace(headers);
     }
 
     /// Applies `set` to the reply headers, or returns `Ok(false)` if the call is over.

@@ -44,11 +44,10 @@ use super::RpcError;
 use super::server::RpcServer;
 use super::server::task_pool::TaskPool;
 use crate::limits::{BODY_TIMEOUT, FRAME_OVERHEAD};
-use crate::rpc::{Answer, Headers, NO_CRASH};
+use crate::rpc::{Answer, Headers, Reason};
 use crate::transport::link::{LaneStream, LinkHandler, PeerLink, ProtocolViolation};
 use crate::util::log_throttle::{LogSubject, LogTopic};
 use crate::wire::{FrameDecoder, Message, ReplyStatus};
-use crate::wire_keys::REASON_HEADER;
 
 /// Multiplexes the calls of one connection.
 #[derive(Debug)]
@@ -90,7 +89,7 @@ impl Drop for FailOnDrop {
         // Tell the callers if the disconnect is no evidence that the peer has crashed.
         let mut headers = Headers::new();
         if error == RpcError::Disconnected && channel.is_crash_ruled_out() {
-            headers.insert_optional(REASON_HEADER, NO_CRASH);
+            headers.set_field(&Reason::NoCrash);
         }
 
         let failed_calls = channel.calls().close(|call| {

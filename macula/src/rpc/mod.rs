@@ -33,10 +33,11 @@ use bytes::Bytes;
 
 pub use crate::limits::{MAX_DENIED_BYTES, MAX_EXTENSIONS, STREAMING_CALLS};
 pub use crate::transport::items::{ItemBuffer, ItemReader, ItemWriter, ItemsError};
+pub use crate::wire::headers::fields::{Field, MAX_FIELDS_BYTES, MalformedField};
 pub use crate::wire::headers::{
     HeaderError, Headers, MAX_HEADER_VALUE_BYTES, MAX_HEADERS, MAX_HEADERS_BYTES,
 };
-pub use crate::wire_keys::{REASON_HEADER, STREAM_LIMIT_HEADER};
+pub use crate::wire_keys::{Reason, StreamLimit};
 pub use call_control::{CallControl, StopReason};
 pub use channel::CompletedCall;
 pub use completion_queue::{CompletionQueue, QueuedRequest, RequestTemplate};
@@ -48,7 +49,6 @@ pub use response_future::ResponseFuture;
 pub(crate) use response_future::{VectoredRequest, error_response};
 pub use rpc_error::{Executed, Phase, RpcError};
 pub use server::polls::threads::run_blocking_method;
-pub use service::NO_CRASH;
 pub use service::{
     Answer, Caller, Handled, Handler, HandlerError, HandlerFuture, Incoming, LEAF_DENIAL, Method,
     Service,
@@ -107,7 +107,7 @@ impl Request {
 pub struct Response {
     /// The encoded result, or the failure.
     pub result: Result<Bytes, RpcError>,
-    /// The headers of the reply. Without a reply, there is at most a [`REASON_HEADER`].
+    /// The headers of the reply. Without a reply, there is at most a [`Reason`].
     pub headers: Headers,
     /// The number of running and queued calls on the node when it replied.
     pub load: Option<u16>,

@@ -115,9 +115,9 @@ pub enum RpcError {
     /// The handler started, and was aborted because it exceeded the remote node's time limit.
     #[error("handler exceeded the remote node's time limit and was aborted")]
     Overran,
-    /// The node forwarded the call to another node and got no reply, for the given reason. Outcome
-    /// unknown.
-    #[error("node forwarded the call, and its outcome is unknown: {}", Safe(.0))]
+    /// The node forwarded the call to another node and got no reply, or replied with the status of
+    /// a later release. Outcome unknown.
+    #[error("outcome of the call is unknown: {}", Safe(.0))]
     OutcomeUnknown(String),
 }
 

@@ -21,7 +21,7 @@ use bytes::Bytes;
 use super::admission::Gate;
 use super::logic::call_counters::CallCounters;
 use super::server::polls::BlockingHistory;
-use super::{CallControl, Headers};
+use super::{CallControl, Headers, MalformedField};
 use crate::directory::{MAX_METHODS, MethodRecord, ServiceRecord};
 use crate::identity::NodeId;
 use crate::wire::{Message, ReplyStatus};
@@ -197,9 +197,11 @@ impl std::fmt::Debug for Handled {
     }
 }
 
-/// The value of [`REASON_HEADER`](super::REASON_HEADER) for a call that was lost with its
-/// connection, directly or behind a proxy, although its node has not crashed.
-pub const NO_CRASH: &str = "no crash";
+impl From<MalformedField> for HandlerError {
+    fn from(error: MalformedField) -> Self {
+        Self::Malformed(error.to_string())
+    }
+}
 
 /// The reason with which a leaf is denied a service that is not
 /// [open to leaves](Handler::is_open_to_leaves).

@@ -39,7 +39,7 @@ use super::{DeadlineBudget, Response, RpcError};
 use crate::identity::NodeId;
 use crate::transport::items::{ItemReader, ItemWriter, ItemsError, MethodLimit};
 use crate::wire::{ItemStreamId, Message};
-use crate::wire_keys::STREAM_LIMIT_HEADER;
+use crate::wire_keys::StreamLimit;
 
 /// The retry delay when the stream limit for a node is reached.
 const STREAM_LIMIT_RETRY_AFTER: Duration = Duration::from_millis(50);
@@ -89,11 +89,10 @@ async fn register_streaming(
 
     let channel = ready_channel(connector, node, request.request.term, request.body_len()).await?;
 
-    // The streaming calls to one peer are limited. A method may declare a higher limit in a header.
+    // The streaming calls to one peer are limited. A method may declare a higher limit in a field.
     let method = super::signed::limit_group(&request.request);
-    let declared =
-        request.request.headers.get(STREAM_LIMIT_HEADER).and_then(|limit| limit.parse().ok());
-    let method_limit = MethodLimit { method, declared: declared.unwrap_or(0) };
+    let declared = request.request.headers.field().map_or(0, |StreamLimit(limit)| limit);
+    let method_limit = MethodLimit { method, declared };
     if channel.link.items.is_full(method_limit) {
         return Err(RpcError::Overloaded { retry_after: STREAM_LIMIT_RETRY_AFTER });
     }

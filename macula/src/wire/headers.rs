@@ -1,8 +1,13 @@
 //! Request and reply headers.
 //!
-//! Protocol: a header block is a sequence of entries sorted by key. An entry consists of the key
-//! length (one byte), the value length (two bytes, low seven bits first), the key and the value.
-//! Every length byte is below 128, so the whole block is valid UTF-8.
+//! Protocol: a *header block* is the text of the headers, which may follow a [field section](fields).
+//! That section is announced by a zero byte and its length (`u16`).
+//!
+//! The text is a sequence of entries sorted by key. An entry consists of the key length (one byte,
+//! never zero), the value length (two bytes, low seven bits first), the key and the value. Every
+//! length byte is below 128, so the whole text is valid UTF-8.
+
+pub(crate) mod fields;
 
 use std::fmt;
 use std::sync::Arc;
@@ -21,6 +26,8 @@ pub const MAX_HEADERS_BYTES: usize = 16 << 10;
 const MAX_OPTIONAL_VALUE_BYTES: usize = 1 << 10;
 /// The size of an entry's length fields.
 const LENGTH_FIELDS_BYTES: usize = 3;
+/// The size of the zero byte and the length that announce a field section.
+const SECTION_PREFIX_BYTES: usize = 3;
 
 /// String key-value metadata sent with a call, such as `traceparent`. Limited to [`MAX_HEADERS`]
 /// entries and [`MAX_HEADERS_BYTES`] in total.
@@ -28,9 +35,19 @@ const LENGTH_FIELDS_BYTES: usize = 3;
 /// Keys are lower-case RFC 9110 tokens of at most 64 bytes. Values are
 /// arbitrary strings of at most [`MAX_HEADER_VALUE_BYTES`] bytes. Keys are unique and sorted.
 /// Cloning is cheap, and empty headers do not allocate.
+///
+/// The protocol's own control data travels in typed fields next to the headers. Fields do not
+/// count against these limits, and only the methods that name them see them.
 // Most calls have no headers but carry this field, so it is kept pointer-sized.
 #[derive(Clone, Default, Eq, PartialEq)]
-pub struct Headers(Option<Arc<Box<str>>>);
+pub struct Headers(Option<Arc<Sections>>);
+
+/// The encoded headers and fields. At least one of the two is not empty.
+#[derive(Clone, Default, Eq, PartialEq)]
+struct Sections {
+    text: Box<str>,
+    fields: Vec<u8>,
+}
 
 impl Headers {
     /// Creates empty headers.
@@ -39,7 +56,14 @@ impl Headers {
     }
 
     /// Returns `true` if there are no headers.
+    #[inline]
     pub fn is_empty(&self) -> bool {
+        self.text().is_empty()
+    }
+
+    /// Returns `true` if there are neither headers nor fields.
+    #[inline]
+    pub fn is_blank(&self) -> bool {
         self.0.is_none()
     }
 
@@ -51,7 +75,7 @@ impl Headers {
     /// Returns the value of `key`. The lookup is case-sensitive, so `key` must be lower-case.
     #[inline]
     pub fn get(&self, key: &str) -> Option<&str> {
-        if self.is_empty() { None } else { self.find(key) }
+        if self.is_blank() { None } else { self.find(key) }
     }
 
     fn find(&self, key: &str) -> Option<&str> {
@@ -60,7 +84,7 @@ impl Headers {
 
     /// Iterates over the keys and values, sorted by key.
     pub fn iter(&self) -> impl Iterator<Item = (&str, &str)> {
-        HeaderBlockIter(self.block())
+        HeaderBlockIter(self.text())
     }
 
     /// Inserts a header, replacing any previous value.
@@ -94,7 +118,7 @@ impl Headers {
         if let Some((key, value)) = new {
             put(&mut block, key, value);
         }
-        self.0 = Some(Arc::new(block.into()));
+        *self = Self::from_sections(block.into(), self.field_section());
         Ok(())
     }
 
@@ -109,9 +133,9 @@ impl Headers {
         if self.get(key).is_none() {
             return false;
         }
-        let mut block = String::with_capacity(self.block().len());
+        let mut block = String::with_capacity(self.text().len());
         self.without(key).for_each(|(key, value)| put(&mut block, key, value));
-        self.0 = (!block.is_empty()).then(|| Arc::new(block.into()));
+        *self = Self::from_sections(block.into(), self.field_section());
         true
     }
 
@@ -119,32 +143,70 @@ impl Headers {
         self.iter().filter(move |(existing_key, _)| *existing_key != key)
     }
 
-    /// The encoded entries, at most [`MAX_HEADERS_BYTES`].
-    pub(crate) fn block(&self) -> &str {
-        self.0.as_deref().map_or("", |block| block)
+    fn from_sections(text: Box<str>, fields: &[u8]) -> Self {
+        let is_blank = text.is_empty() && fields.is_empty();
+        Self((!is_blank).then(|| Arc::new(Sections { text, fields: fields.into() })))
     }
 
-    /// Parses a non-empty block. Returns `None` unless [`block`](Self::block) could have produced
-    /// it.
+    /// The encoded headers, at most [`MAX_HEADERS_BYTES`].
+    #[inline]
+    fn text(&self) -> &str {
+        self.0.as_ref().map_or("", |sections| &sections.text)
+    }
+
+    fn field_section(&self) -> &[u8] {
+        self.0.as_ref().map_or(&[], |sections| &sections.fields)
+    }
+
+    /// The length of the block in bytes.
+    #[inline]
+    pub(crate) fn block_len(&self) -> usize {
+        let Some(Sections { text, fields }) = self.0.as_deref() else { return 0 };
+        text.len() + fields.len() + if fields.is_empty() { 0 } else { SECTION_PREFIX_BYTES }
+    }
+
+    pub(crate) fn put_block(&self, out: &mut Vec<u8>) {
+        let fields = self.field_section();
+        if !fields.is_empty() {
+            out.push(0);
+            out.extend_from_slice(&(fields.len() as u16).to_le_bytes());
+            out.extend_from_slice(fields);
+        }
+        out.extend_from_slice(self.text().as_bytes());
+    }
+
+    #[cfg(any(test, feature = "fleets", feature = "fuzzing"))]
+    pub(crate) fn to_block(&self) -> Vec<u8> {
+        let mut block = Vec::with_capacity(self.block_len());
+        self.put_block(&mut block);
+        block
+    }
+
+    /// Parses a non-empty block. Returns `None` if it is malformed or exceeds a limit.
     pub(crate) fn read(block: &[u8]) -> Option<Self> {
-        if block.is_empty() || block.len() > MAX_HEADERS_BYTES {
+        let (fields, text) = match *block {
+            [] => return None,
+            [0, low, high, ref rest @ ..] => {
+                let length = u16::from_le_bytes([low, high]).into();
+                rest.split_at_checked(length).filter(|(section, _)| fields::is_valid(section))?
+            }
+            _ => (&[][..], block),
+        };
+        if text.len() > MAX_HEADERS_BYTES {
             return None;
         }
-        let block = std::str::from_utf8(block).ok()?;
-        let mut entries = HeaderBlockIter(block);
+
+        let text = std::str::from_utf8(text).ok()?;
+        let mut entries = HeaderBlockIter(text);
         let mut last = "";
-        for count in 1.. {
-            let (key, value) = entries.next()?;
+        for (index, (key, value)) in entries.by_ref().enumerate() {
             // Strict order rules out duplicates. Keys are never empty, so the first one passes too.
-            if count > MAX_HEADERS || check(key, value).is_err() || key <= last {
+            if index == MAX_HEADERS || check(key, value).is_err() || key <= last {
                 return None;
             }
             last = key;
-            if entries.0.is_empty() {
-                break;
-            }
         }
-        Some(Self(Some(Arc::new(block.into()))))
+        entries.0.is_empty().then(|| Self::from_sections(text.into(), fields))
     }
 }
 

@@ -115,8 +115,8 @@ pub(crate) struct ItemStreamId {
     pub(crate) is_input: bool,
 }
 
-/// Maximum size in bytes of a request's or reply's fields, excluding headers and body.
-const MAX_FIELDS_BYTES: usize = 64;
+/// Maximum size in bytes of a request's or reply's fixed parts, without its headers and body.
+const MAX_FIXED_BYTES: usize = 64;
 
 mod kind {
     pub(super) const REQUEST: u8 = 1;
@@ -159,8 +159,8 @@ impl Message {
                 headers,
                 body,
             } => {
-                out.reserve(MAX_FIELDS_BYTES + headers.block().len() + body.len());
-                out.push(if headers.is_empty() {
+                out.reserve(MAX_FIXED_BYTES + headers.block_len() + body.len());
+                out.push(if headers.is_blank() {
                     kind::REQUEST
                 } else {
                     kind::REQUEST_WITH_HEADERS
@@ -175,8 +175,8 @@ impl Message {
                 out.extend_from_slice(body);
             }
             Self::Reply { id, load, status, headers, body } => {
-                out.reserve(MAX_FIELDS_BYTES + headers.block().len() + body.len());
-                out.push(if headers.is_empty() { kind::REPLY } else { kind::REPLY_WITH_HEADERS });
+                out.reserve(MAX_FIXED_BYTES + headers.block_len() + body.len());
+                out.push(if headers.is_blank() { kind::REPLY } else { kind::REPLY_WITH_HEADERS });
                 put_varint(out, *id);
                 out.extend_from_slice(&load.to_le_bytes());
                 status.encode(out);
@@ -221,11 +221,11 @@ impl Message {
             Self::Goodbye => out.push(kind::GOODBYE),
             Self::Done => out.push(kind::DONE),
             Self::StreamReply { call, state, headers, items } => {
-                out.reserve(MAX_FIELDS_BYTES + headers.block().len() + items.len());
+                out.reserve(MAX_FIXED_BYTES + headers.block_len() + items.len());
                 out.push(kind::STREAM_REPLY);
                 put_varint(out, *call);
                 out.push((*state == StreamReplyState::Aborted).into());
-                if headers.is_empty() {
+                if headers.is_blank() {
                     out.push(0);
                 } else {
                     put_headers(out, headers);
@@ -333,7 +333,10 @@ impl Message {
             kind::REPLY | kind::REPLY_WITH_HEADERS => {
                 let id = fields.varint()?;
                 let load = fields.u16()?;
-                let status = ReplyStatus::decode(&mut fields)?;
+                let code = fields.u8()?;
+                let Some(status) = ReplyStatus::decode(code, &mut fields)? else {
+                    return Ok(Self::unknown_reply(id, load, code));
+                };
                 let headers = match kind {
                     kind::REPLY => Headers::new(),
                     _ => read_headers(&mut fields)?,
@@ -387,6 +390,13 @@ impl Message {
         fields.end()?;
         Ok(message)
     }
+
+    /// Stands for a reply with the status of a later release. The rest of its frame is skipped.
+    #[cold]
+    fn unknown_reply(id: u64, load: u16, code: u8) -> Self {
+        let body = format!("the node replied with the unknown status {code}").into();
+        Self::Reply { id, load, status: ReplyStatus::OutcomeUnknown, headers: Headers::new(), body }
+    }
 }
 
 fn put_bytes(out: &mut Vec<u8>, kind: u8, bytes: &[u8]) {
@@ -396,9 +406,9 @@ fn put_bytes(out: &mut Vec<u8>, kind: u8, bytes: &[u8]) {
 
 /// Empty headers are not encoded, because the message kind indicates whether headers are present.
 fn put_headers(out: &mut Vec<u8>, headers: &Headers) {
-    if !headers.is_empty() {
-        put_varint(out, headers.block().len() as u64);
-        out.extend_from_slice(headers.block().as_bytes());
+    if !headers.is_blank() {
+        put_varint(out, headers.block_len() as u64);
+        headers.put_block(out);
     }
 }
 

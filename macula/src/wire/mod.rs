@@ -6,7 +6,9 @@
 //! fields. Requests and replies continue with their headers, if the kind indicates any, and then
 //! the encoded body, which is sliced and never copied.
 //!
-//! A reader skips a message of an unknown kind, and the [`optional_fields`] that it does not know.
+//! A reader skips a message of an unknown kind, and the [`optional_fields`] and
+//! [fields of calls](headers::fields) that it does not know. A reply with an unknown status leaves
+//! the outcome of its call unknown.
 //!
 //! Every decoder is total: any input gives a message or a [`WireError`], and nothing is
 //! allocated before its length has been checked against a limit.

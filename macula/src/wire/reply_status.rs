@@ -47,8 +47,8 @@ pub(crate) enum ReplyStatus {
     /// The handler started, and was aborted because a stream of the call exceeded its idle timeout:
     /// the caller did not read the output, or the handler did not read the input.
     Idle,
-    /// The server forwarded the call and does not know whether it ran; the body contains the
-    /// reason.
+    /// The server forwarded the call and does not know whether it ran, or its status is unknown.
+    /// The body contains the reason.
     OutcomeUnknown,
 }
 
@@ -89,8 +89,9 @@ impl ReplyStatus {
         }
     }
 
-    pub(super) fn decode(fields: &mut FieldReader) -> Result<Self, WireError> {
-        Ok(match fields.u8()? {
+    /// Reads what follows the status byte `code`. Returns `None` for an unknown status.
+    pub(super) fn decode(code: u8, fields: &mut FieldReader) -> Result<Option<Self>, WireError> {
+        Ok(Some(match code {
             0 => Self::Done,
             1 => Self::Overloaded { retry_after: fields.micros()? },
             2 => Self::UnknownMethod,
@@ -110,7 +111,7 @@ impl ReplyStatus {
             16 => Self::InputUnreadable,
             17 => Self::Idle,
             18 => Self::OutcomeUnknown,
-            _ => return Err(WireError::BadField),
-        })
+            _ => return Ok(None),
+        }))
     }
 }

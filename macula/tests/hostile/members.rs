@@ -34,13 +34,16 @@ async fn invalid_frames_close_the_connection() {
         &headers(&[]),
         &headers(&[1, 1, 0, b'K', b'v']),
         &headers(&[0, 0, 0]),
+        // A truncated field, and a repeated one.
+        &headers(&[0, 2, 0, 1, 5]),
+        &headers(&[0, 4, 0, 1, 0, 1, 0]),
         &[EXTEND, 1],
         &[EXTEND, 1, 2, 3],
         &too_often,
         &[REQUEST],
         &[REQUEST, 0x80],
         &request(1, ECHO, KEY, 9, b"")[..17],
-        &[REPLY, 1, 0, 0, 99],
+        &[REPLY, 1, 0, 0],
         &overlong,
         &[PING, 1, 1],
         &[PULL, 1, 2, 3],
@@ -83,6 +86,23 @@ async fn reply_with_invalid_or_excessive_headers_closes_the_connection() {
         expect_open(&mut lane).await;
     }
     victim.expect_healthy(0).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn reply_with_an_unknown_status_fails_only_its_call() {
+    let victim = Victim::new().await;
+    let (rude, mut lane) = RawPeer::member(&victim, 10).await;
+    expect_open(&mut lane).await;
+    let (mesh, id) = (victim.mesh.clone(), rude.key.id());
+    let term = DeadlineBudget::fixed(Instant::now() + Duration::from_secs(5));
+    let request = Request::new(ECHO, KEY, b"".as_slice().into(), term);
+    let call = tokio::spawn(async move { mesh.call_to(id, request).await });
+
+    let number = lane.frame_of(REQUEST).await[1];
+    lane.send_frame(&[REPLY, number, 0, 0, 99, 1, 2, 3]).await;
+    let why = "the node replied with the unknown status 99".to_owned();
+    assert_eq!(call.await.unwrap().result, Err(RpcError::OutcomeUnknown(why)));
+    expect_open(&mut lane).await;
 }
 
 #[tokio::test(start_paused = true)]

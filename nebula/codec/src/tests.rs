@@ -297,7 +297,7 @@ fn bignum_tag_is_rejected_when_no_byte_string_follows() {
 }
 
 /// Stored data and other nodes depend on these bytes and keys. Changing the bytes requires a new
-/// `nebula-codec` header value. Changing the keys makes identical types look different.
+/// variant of the field `Encoding`. Changing the keys makes identical types look different.
 #[test]
 fn cbor_bytes_and_shape_hashes_are_stable() {
     let order = Order { lines: vec![Line { net: 1, gross: 200 }] };

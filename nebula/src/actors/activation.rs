@@ -31,7 +31,7 @@ use super::registry::{Actors, MailboxWaiter, WaitingCall, acquire_slot, not_host
 use super::supervise::{Interruption, supervise};
 use super::turn::{ActiveActor, ActorKey, Turn};
 use super::waiting_cast::MIN_RETRY_DELAY;
-use crate::contract::wire_keys::JOB_HEADER;
+use crate::contract::fields::JobAttempt;
 use crate::serve::plugin::Refusal;
 
 /// The timeout of an activation, unless a waiting call has more time left.
@@ -68,7 +68,7 @@ impl ActivationRequest {
 /// for all callers. So a job allows twice the time that it has already waited, up to
 /// `MAX_JOB_TIMEOUT`. The limit thus grows with each try, and a slow loader still finishes.
 fn activation_deadline(call: &WaitingCall) -> Instant {
-    if call.headers.get(JOB_HEADER).is_none() {
+    if !call.headers.has_field::<JobAttempt>() {
         return call.deadline;
     }
     let now = Instant::now();

@@ -16,8 +16,7 @@ use std::task::{Context as TaskContext, Poll, ready};
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use macula::rpc::admission::Permit;
-use macula::rpc::{REASON_HEADER, RpcError, StopReason, run_blocking_method};
-use nebula_util::discard::Discard as _;
+use macula::rpc::{Reason, RpcError, StopReason, run_blocking_method};
 use nebula_util::text::Safe;
 use tokio::time::{Instant, sleep_until};
 
@@ -157,16 +156,14 @@ impl<T: Send + 'static> KeyedHandler<T> {
     }
 
     /// Converts the refusal of a call that has not run. The cause of a failed activation is also
-    /// sent in a reply header.
+    /// sent with the reply.
     #[cold]
     fn rejected(&self, refusal: Refusal) -> Box<Failure> {
         if let Some(reason) = refusal.activation_failure() {
             let reason = Safe(reason).to_string();
             let reason = &reason[..reason.floor_char_boundary(MAX_REASON_BYTES)];
-            self.cx
-                .control()
-                .reply_header(REASON_HEADER, reason)
-                .discard("the caller then retries");
+            // Without the reason, the caller retries.
+            self.cx.control().reply_field(&Reason::Unavailable(reason.to_owned()));
         }
         let executed = false;
         Failure::refused(refusal, executed)

@@ -31,9 +31,10 @@ use super::{Key, LeaveReason};
 use crate::actors::client::check_key;
 use crate::call::options::headers::actor_hash;
 use crate::contract::context::Context;
+use crate::contract::fields::WaitingActors;
 use crate::contract::info::ServiceInfo;
 use crate::contract::info::sticky_key::StickyKey;
-use crate::contract::wire_keys::{CAST_HEADER, KEY_HEADER, TURNS_HEADER};
+use crate::contract::wire_keys::KEY_HEADER;
 use crate::serve::admission::gates::ServiceGates;
 use crate::serve::plugin::Refusal;
 
@@ -119,12 +120,11 @@ impl<T: Send + 'static> Waiter for MailboxWaiter<T> {
     }
 
     fn chain_length(&self) -> u8 {
-        chain_length(self.call().and_then(|call| call.headers.get(TURNS_HEADER)))
+        self.call().map_or(0, |call| chain_length(&call.headers))
     }
 }
 
-/// The call chain of an incoming call: the actors that wait for it, as comma-separated hashes in
-/// `TURNS_HEADER`.
+/// The call chain of an incoming call: the actors that wait for it.
 struct IncomingChain<'c, T: Send + 'static> {
     actors: &'c Actors<T>,
     cx: &'c Context,
@@ -132,20 +132,19 @@ struct IncomingChain<'c, T: Send + 'static> {
 
 impl<T: Send + 'static> CallChain for IncomingChain<'_, T> {
     fn length(&self) -> u8 {
-        chain_length(self.cx.header(TURNS_HEADER))
+        chain_length(self.cx.unrecorded_headers())
     }
 
     fn contains(&self, key: &str) -> bool {
-        self.actors
-            .host_context()
-            .zip(self.cx.header(TURNS_HEADER))
-            .is_some_and(|(host, chain)| chain.contains(&actor_hash(host.info.service_name(), key)))
+        let Some(WaitingActors(chain)) = self.cx.unrecorded_headers().field() else { return false };
+        let host = self.actors.host_context();
+        host.is_some_and(|host| chain.contains(&actor_hash(host.info.service_name(), key)))
     }
 }
 
 #[inline]
-fn chain_length(chain: Option<&str>) -> u8 {
-    chain.map_or(0, |chain| u8::try_from(chain.split(',').count()).unwrap_or(u8::MAX))
+fn chain_length(headers: &Headers) -> u8 {
+    headers.field().map_or(0, |WaitingActors(chain)| chain.len().try_into().unwrap_or(u8::MAX))
 }
 
 /// The actors of one service on one node.
@@ -250,7 +249,7 @@ impl<T: Send + 'static> Actors<T> {
     ) -> Result<CallAdmission<T>, Refusal> {
         let key = check_key(cx.header(KEY_HEADER))?;
         let key = if self.is_single_actor { "" } else { key };
-        let cast = cx.header(CAST_HEADER).and_then(|header| WaitingCast::new(cx, header));
+        let cast = cx.unrecorded_headers().field().map(|terms| WaitingCast::new(cx, terms));
 
         // The table calls `waiter` only if the call must wait. That leaves the receiver of the
         // grant in `queued`.

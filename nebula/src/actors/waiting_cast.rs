@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 use super::registry::acquire_slot;
 use crate::call::plan::cast_deadline::keep_cast_alive;
 use crate::contract::context::Context;
-use crate::contract::context::cast_terms::CastTerms;
+use crate::contract::fields::CastTerms;
 use crate::serve::plugin::Refusal;
 
 pub(super) const MIN_RETRY_DELAY: Duration = Duration::from_millis(10);
@@ -23,8 +23,8 @@ pub(super) struct WaitingCast {
 
 impl WaitingCast {
     #[cold]
-    pub(super) fn new(cx: &Context, header: &str) -> Option<Self> {
-        Some(Self { terms: CastTerms::parse(header)?, control: cx.control() })
+    pub(super) fn new(cx: &Context, terms: CastTerms) -> Self {
+        Self { terms, control: cx.control() }
     }
 
     /// Awaits `event`. Fails once the sender allows no further extension.

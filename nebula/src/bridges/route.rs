@@ -5,9 +5,8 @@ use macula::rpc::Headers;
 use crate::call::encoding::NegotiatedEncoding;
 use crate::call::plan::CallPlan;
 use crate::call::plan::proxy::ProxyRoute;
-use crate::contract::info::hints::CallHints;
-use crate::contract::payload::types::{TypesKey, key_text};
-use crate::contract::wire_keys::{HINTS_HEADER, READABLE_TYPES_HEADER, VERSION_HEADER};
+use crate::contract::fields::{CallHints, ReadableTypes, RequiredVersion};
+use crate::contract::payload::types::TypesKey;
 
 /// Holds the wire id of the method on the bridges.
 #[derive(Debug)]
@@ -18,32 +17,35 @@ impl ProxyRoute for BridgeRoute {
         Some(self.0)
     }
 
-    fn add_headers(
+    fn add_fields(
         &self,
         plan: &CallPlan,
         encoding: NegotiatedEncoding,
         hints: CallHints,
         headers: &mut Headers,
     ) -> Result<(), String> {
-        if let Some(version) = &plan.version {
-            headers
-                .insert(VERSION_HEADER, &version.to_string())
-                .map_err(|full| full.to_string())?;
+        if let Some(version) = plan.version.as_ref().map(ToString::to_string) {
+            if version.len() > RequiredVersion::MAX_BYTES {
+                return Err(
+                    "a version requirement for another cluster must be at most 1 KiB".into()
+                );
+            }
+            headers.set_field(&RequiredVersion(version));
         }
 
-        headers.insert_optional(HINTS_HEADER, &hints.to_header_value());
+        headers.set_field(&hints);
 
         // A types key is a fingerprint of a method's types. A caller that has met other types lists
         // the keys of the nodes that may get this request: the other key for sample replies, and
         // both that key and its own for a call with field names.
         let readable = match (encoding, plan.types_key) {
-            (NegotiatedEncoding::Samples(theirs), _) => key_text(theirs),
+            (NegotiatedEncoding::Samples(theirs), _) => vec![theirs],
             (NegotiatedEncoding::FieldNames(Some(theirs)), TypesKey::Known(ours)) => {
-                format!("{},{}", key_text(theirs), key_text(ours))
+                vec![theirs, ours]
             }
             _ => return Ok(()),
         };
-        headers.insert_optional(READABLE_TYPES_HEADER, &readable);
+        headers.set_field(&ReadableTypes(readable));
         Ok(())
     }
 }

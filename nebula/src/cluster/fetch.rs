@@ -9,10 +9,9 @@ use nebula_codec::Format;
 use tokio::time::Instant;
 
 use crate::contract::codec::{self, Wire};
+use crate::contract::fields::Encoding;
 use crate::contract::info::MethodInfo;
-use crate::contract::payload::codec::CBOR;
 use crate::contract::payload::reflection::empty_request;
-use crate::contract::wire_keys::CODEC_HEADER;
 
 const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
 /// The arguments of a method that has none: an empty CBOR map.
@@ -27,7 +26,7 @@ pub(crate) async fn fetch<T: Wire>(
 ) -> Result<T, String> {
     let mut request = empty_request(method.wire_id(), method.key(), Instant::now() + FETCH_TIMEOUT);
     request.body = Bytes::from_static(NO_ARGUMENTS);
-    request.headers.insert_optional(CODEC_HEADER, CBOR);
+    request.headers.set_field(&Encoding::Cbor);
 
     let body = mesh.call_to(peer, request).await.result.map_err(|error| error.to_string())?;
     codec::decode(&body, Format::Cbor).map_err(|error| error.to_string())

@@ -43,7 +43,6 @@
 //! | a value whose `Serialize` is lossy, such as an IPv6 address with a scope | arrives without the omitted part |
 //! | an integer wider than 64 bits or a `RawValue`, inside `untagged`, `tag` or `flatten` | rejected |
 //! | NaN or infinity in the reply to a call by name | an error, because JSON cannot represent them |
-//! | a call with the maximum number of headers to a node whose type definitions differ | rejected, because the self-describing encoding needs one more header |
 
 use bytes::Bytes;
 pub use nebula_codec::Format;

@@ -26,13 +26,12 @@ use nebula_util::discard::Discard as _;
 
 use serde::Serialize;
 use tokio::time::{Instant, sleep, timeout_at};
-use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
 
 use crate::call::plan::roster::{CallRoster, settled_roster};
 use crate::call::reply::NodeRef;
 use crate::cluster::Selector;
-use crate::contract::info::hints::CallHints;
-use crate::contract::wire_keys::HINTS_HEADER;
+use crate::contract::fields::CallHints;
 use crate::events::leaves as events;
 use crate::events::leaves::{
     APPEND, CLOSE, CONFIRM, ENQUEUE, OPEN, REPLICATE, SUBSCRIBE, SUBSCRIBERS, UNSUBSCRIBE, UPLOAD,
@@ -86,8 +85,8 @@ pub(super) struct Hub {
     locations: Arc<Locations>,
     members: MemberLister,
     forwarder: Forwarder,
-    /// Cancelled at the end of `stop`, which aborts the idle forwarded streams.
-    pub(super) stopping: CancellationToken,
+    /// Counts the forwarded calls with streams, which a drain or a shutdown waits for.
+    pub(super) streams: TaskTracker,
 }
 
 impl HubService {
@@ -113,7 +112,7 @@ impl HubService {
             locations: Arc::clone(locations),
             members: MemberLister::default(),
             forwarder: Forwarder::new(calling_node, HUB, &[forward_name], is_last_hop),
-            stopping: CancellationToken::new(),
+            streams: TaskTracker::new(),
         });
         self.0.get_or_init(|| Arc::downgrade(&hub));
         node.extensions().insert(Arc::clone(&hub));
@@ -283,7 +282,8 @@ impl Hub {
             Target { node: next.node, method: next.method, preference: 0, is_signature: true };
         let hop = SingleHop { target, hub: &self };
 
-        let has_streams = CallHints::read(call.headers.get(HINTS_HEADER)).has_streams;
+        let has_streams = CallHints::from_headers(&call.headers).has_streams;
+        let _count_guard = has_streams.then(|| self.streams.token());
         let control = call.lease.clone();
         // A stream may outlast its authorization, so that is checked periodically.
         let until_denied = async {
@@ -356,9 +356,5 @@ impl Hop for SingleHop<'_> {
 
     fn pace(&self, _: usize) -> Duration {
         Duration::ZERO
-    }
-
-    fn stopping(&self) -> &CancellationToken {
-        &self.hub.stopping
     }
 }

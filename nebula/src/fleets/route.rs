@@ -14,8 +14,7 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use macula::Mesh;
 use macula::identity::NodeId;
-use macula::rpc::DeadlineBudget;
-use macula::rpc::STREAM_LIMIT_HEADER;
+use macula::rpc::{DeadlineBudget, StreamLimit};
 use macula_selector::node;
 use nebula_util::text::Safe;
 use tokio::time::Instant;
@@ -33,9 +32,9 @@ use crate::call::plan::proxy::{
 };
 use crate::call::plan::{CallPlan, TargetFilter};
 use crate::call::reply::NodeRef;
-use crate::contract::info::hints::CallHints;
+use crate::contract::fields::{CallHints, CastTerms};
 use crate::contract::info::sticky_key::StickyKey;
-use crate::contract::wire_keys::{CAST_HEADER, HINTS_HEADER, KEY_HEADER};
+use crate::contract::wire_keys::KEY_HEADER;
 
 pub(super) struct HubRoute {
     /// The node's cache of lookups.
@@ -91,18 +90,17 @@ impl ProxyRoute for HubRoute {
         let actor = headers.get(KEY_HEADER).map(|key| StickyKey::of(&(&address.service, key)));
         outbound.node = mesh.sign_call(to, address, &mut outbound.request, &mut outbound.tail);
 
-        for name in [STREAM_LIMIT_HEADER, CAST_HEADER] {
-            if let Some(value) = headers.get(name) {
-                outbound.request.headers.insert_optional(name, value);
-            }
+        let outside = &mut outbound.request.headers;
+        if let Some(limit) = headers.field::<StreamLimit>() {
+            outside.set_field(&limit);
+        }
+        if let Some(terms) = headers.field::<CastTerms>() {
+            outside.set_field(&terms);
         }
         if let Some(actor) = actor {
-            outbound
-                .request
-                .headers
-                .insert_optional(KEY_HEADER, &format!("{:x}", actor.weight(&to.node)));
+            outside.insert_optional(KEY_HEADER, &format!("{:x}", actor.weight(&to.node)));
         }
-        outbound.request.headers.insert_optional(HINTS_HEADER, &hints.to_header_value());
+        outside.set_field(&hints);
         Ok(Dispatch::Send(outbound))
     }
 

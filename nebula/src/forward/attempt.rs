@@ -12,10 +12,9 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use macula::rpc::{
-    Answer, DeadlineBudget, DeadlineExtension, Progress, REASON_HEADER, Request, Response,
-    ResponseFuture, RpcError,
+    Answer, DeadlineBudget, DeadlineExtension, Progress, Reason, Request, Response, ResponseFuture,
+    RpcError,
 };
-use nebula_util::discard::Discard as _;
 use nebula_util::sync::Mutex;
 use tokio::time::Instant;
 
@@ -26,7 +25,7 @@ use crate::call::reply::NodeRef;
 use crate::call::routing::failover::rules_out_crash;
 use crate::call::routing::health::Ticket;
 use crate::call::routing::outcome::Outcome;
-use crate::contract::wire_keys::{CODEC_HEADER, RUN_TIME_HEADER};
+use crate::contract::fields::{RunTime, WantsReport};
 use crate::serve::admission::sequencer::Position;
 
 /// The reply with its outcome for the router, or the failure.
@@ -96,11 +95,11 @@ impl ForwardedCall<'_> {
         };
 
         let mut request = self.request(target, time_budget);
-        // Ask the node for a load report, unless the caller already uses that header. The report is
+        // Ask the node for a load report, unless the caller already does. The report is
         // removed from the reply below.
         let requests_load = attempt.ticket.requests_load
-            && request.headers.get(RUN_TIME_HEADER).is_none()
-            && request.headers.insert_optional(RUN_TIME_HEADER, "");
+            && !request.headers.has_field::<WantsReport>()
+            && request.headers.set_field(&WantsReport);
 
         let result = if hints.has_streams {
             Box::pin(attempt.run_with_streams(request)).await
@@ -125,7 +124,7 @@ impl ForwardedCall<'_> {
                 Instant::now(),
                 is_late,
             );
-            answer.headers.remove(RUN_TIME_HEADER);
+            answer.headers.take_field::<RunTime>();
         }
         self.hop.charge(answer.body.len());
 
@@ -175,12 +174,11 @@ impl ForwardedAttempt<'_> {
 
         // `Draining` with a reason means that the actor's loader has failed. The caller gets that
         // reason.
-        if let (Err(RpcError::Draining), Some(reason)) =
-            (&response.result, response.headers.get(REASON_HEADER))
+        if let (Err(RpcError::Draining), Some(reason @ Reason::Unavailable(_))) =
+            (&response.result, response.headers.field())
         {
             self.call.has_failed_activation.store(true, Relaxed);
-            let passed_on = self.call.incoming.lease.reply_header(REASON_HEADER, reason);
-            passed_on.discard("the caller then retries");
+            self.call.incoming.lease.reply_field(&reason);
         }
 
         *self.response.lock() = ResponseInfo {
@@ -200,7 +198,7 @@ impl ForwardedAttempt<'_> {
     }
 
     fn is_error(&self, value: &[u8], is_result: fn(ReturnTypeInfo) -> bool) -> bool {
-        resembles_error(value, self.call.incoming.headers.get(CODEC_HEADER))
+        resembles_error(value, self.call.incoming.headers.field())
             && self.return_type().is_some_and(is_result)
     }
 

@@ -21,8 +21,7 @@ use std::task::{Context, Poll};
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use macula::rpc::{Answer, Executed, NO_CRASH, Progress, REASON_HEADER, RpcError};
-use nebula_util::discard::Discard as _;
+use macula::rpc::{Answer, Executed, Progress, Reason, RpcError};
 use nebula_util::sync::Mutex;
 use tokio::time::Instant;
 
@@ -324,11 +323,7 @@ impl<'a> Driver<'a> {
             // The lost node may have run the method, whatever the others have said.
             (_, Some(LostAttempt { why, has_crashed }), _) => {
                 if !has_crashed {
-                    self.call
-                        .incoming
-                        .lease
-                        .reply_header(REASON_HEADER, NO_CRASH)
-                        .discard("the caller then counts a crash");
+                    self.call.incoming.lease.reply_field(&Reason::NoCrash);
                 }
                 RpcError::OutcomeUnknown(why)
             }

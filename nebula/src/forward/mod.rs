@@ -29,18 +29,17 @@ use futures_util::future::BoxFuture;
 use macula::identity::NodeId;
 use macula::rpc::{Answer, HandlerError, Headers, Incoming, StopReason};
 use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
 
-use self::node_types::{NodeTypes, parse_keys};
+use self::node_types::NodeTypes;
 use self::replies::ReturnTypeCache;
 use crate::call::plan::calling_node::CallingNode;
 use crate::call::providers::peers;
 use crate::call::routing::candidate::{Candidate, Providers};
 use crate::call::routing::router::Router;
-use crate::contract::info::hints::CallHints;
+use crate::contract::fields::{CallHints, ReadableTypes};
 use crate::contract::info::policy::Policy;
 use crate::contract::info::sticky_key::StickyKey;
-use crate::contract::wire_keys::{HINTS_HEADER, KEY_HEADER, READABLE_TYPES_HEADER};
+use crate::contract::wire_keys::KEY_HEADER;
 use crate::serve::admission::sequencer::Ticket;
 
 /// A node to which a call can be forwarded.
@@ -75,14 +74,12 @@ pub trait Hop: Send + Sync {
     fn charge(&self, bytes: usize);
     /// Charges bytes of later stream items, and returns the delay before the next item.
     fn pace(&self, bytes: usize) -> Duration;
-    /// Once this is cancelled, idle streams are aborted.
-    fn stopping(&self) -> &CancellationToken;
 }
 
 /// The actor key of a call that a [`Forwarder`] keeps in order, and for which it calls [`Hop::admit`].
 /// A call with streams has none, because later calls must not wait for their end.
 pub fn ordered_key(headers: &Headers) -> Option<&str> {
-    headers.get(KEY_HEADER).filter(|_| !CallHints::read(headers.get(HINTS_HEADER)).has_streams)
+    headers.get(KEY_HEADER).filter(|_| !CallHints::from_headers(headers).has_streams)
 }
 
 /// Forwards the calls of one service.
@@ -136,15 +133,16 @@ impl Forwarder {
         hop: &dyn Hop,
     ) -> Result<Answer, HandlerError> {
         let (name, router) = self.methods.get(call.method).ok_or(HandlerError::Draining)?;
-        let hints = CallHints::read(call.headers.get(HINTS_HEADER));
+        let hints = CallHints::from_headers(&call.headers);
         let ordered = ordered_key(&call.headers).map(StickyKey::of);
 
-        // The last hop consumes the headers that are meant for forwarders.
+        // The last hop consumes the fields that are meant for forwarders.
         let mut readable_types = None;
         if self.is_last_hop {
-            readable_types = call.headers.get(READABLE_TYPES_HEADER).map(parse_keys);
-            call.headers.remove(HINTS_HEADER);
-            call.headers.remove(READABLE_TYPES_HEADER);
+            let keys = call.headers.checked_field()?;
+            readable_types = keys.map(|ReadableTypes(keys)| keys);
+            call.headers.take_field::<ReadableTypes>();
+            call.headers.take_field::<CallHints>();
         }
 
         // A call to an actor goes to the node that ranks first for its key, as a direct call would.

@@ -21,12 +21,6 @@ const MAX_CACHED: usize = 4096;
 const PROBE_KEY: [u8; 8] = *b"\0probe\0\0";
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Parses the value of the header with the readable types keys.
-pub(super) fn parse_keys(header: &str) -> Vec<[u8; 8]> {
-    let keys = header.split(',').filter_map(|key| u64::from_str_radix(key, 16).ok());
-    keys.map(u64::to_be_bytes).collect()
-}
-
 /// The keys that nodes have reported, by node and method.
 #[derive(Debug, Default)]
 pub(super) struct NodeTypes(Mutex<BTreeMap<(NodeId, u64), ReportedKey>>);

@@ -8,8 +8,7 @@ use tokio::time::timeout_at;
 
 use super::ForwardedCall;
 use crate::call::plan::cast_deadline::keep_cast_alive;
-use crate::contract::context::cast_terms::CastTerms;
-use crate::contract::wire_keys::CAST_HEADER;
+use crate::contract::fields::CastTerms;
 
 impl ForwardedCall<'_> {
     /// Waits until the previous call of the key has left, and the hop has admitted this one.
@@ -30,7 +29,7 @@ impl ForwardedCall<'_> {
     }
 
     fn cast_terms(&self) -> Option<CastTerms> {
-        CastTerms::parse(self.incoming.headers.get(CAST_HEADER)?)
+        self.incoming.headers.field()
     }
 
     /// Awaits `event` until the call's deadline. A cast with `CastTerms` has its deadline extended

@@ -17,17 +17,16 @@ use nebula_util::sync::Mutex;
 use tokio::time::Instant;
 
 use super::{ForwardedCall, Target};
+use crate::contract::fields::{Encoding, Reflection};
 use crate::contract::info::description::{MethodDescription, ServiceDescription};
-use crate::contract::payload::codec::JSON;
-use crate::contract::payload::reflection::Reflection;
 
 /// The timeout of a request for the description, and the interval between such requests.
 const DESCRIBE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Whether a value starts like an `Err`. A reply may be in CBOR, whatever the call's `codec`.
-pub(super) fn resembles_error(value: &[u8], codec: Option<&str>) -> bool {
+pub(super) fn resembles_error(value: &[u8], codec: Option<Encoding>) -> bool {
     match codec {
-        Some(JSON) => value.starts_with(br#"{"Err""#),
+        Some(Encoding::Json) => value.starts_with(br#"{"Err""#),
         // In CBOR, `Err` is a map with the single key "Err". In postcard, it is variant 1.
         _ => value.starts_with(b"\xa1\x63Err") || (codec.is_none() && value.starts_with(&[1])),
     }
@@ -96,7 +95,7 @@ impl ReturnTypeCache {
         *requested_at = Some(now);
 
         let deadline = now + DESCRIBE_INTERVAL;
-        let request = Reflection::Description.request(target.method, call.key, deadline).ok()?;
+        let request = Reflection::Description.request(target.method, call.key, deadline);
 
         let cache = Arc::clone(self);
         let store = call.mesh().call_to(target.node, request).map(move |response| {

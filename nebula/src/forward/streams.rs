@@ -2,9 +2,8 @@
 
 use std::convert::Infallible;
 use std::future::{pending, poll_fn};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
-use std::time::Duration;
 
 use bytes::Bytes;
 use macula::rpc::{
@@ -18,10 +17,6 @@ use super::attempt::ForwardedAttempt;
 
 /// Stream items shorter than this are copied. Longer items keep their own buffer.
 const COPY_THRESHOLD_BYTES: usize = 4 << 10;
-/// During shutdown, a result stream that is idle for this long is aborted.
-const SHUTDOWN_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
-/// How often a stalled delivery checks whether the shutdown still waits for it.
-const LOST_PEER_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The reason that stream forwarding stopped early.
 enum Interrupted<E> {
@@ -38,18 +33,16 @@ impl ForwardedAttempt<'_> {
         let start = Box::new(move |input: CallInput| drop(sender.send(input)));
         let mut response_future =
             self.call.mesh().open_vectored(self.target.node, request, Vec::new(), Some(start));
-        // Items in either direction keep the stream open during a shutdown.
-        let has_progressed = AtomicBool::new(false);
         let upload = async {
             if let Ok(input) = input.await {
-                self.forward_input(input, &has_progressed).await;
+                self.forward_input(input).await;
             }
             pending::<Infallible>().await
         };
         let reply = async {
             let response = self.response(&mut response_future).await;
             match response_future.take_items() {
-                Some(items) => self.forward_result(items, &response.headers, &has_progressed).await,
+                Some(items) => self.forward_result(items, &response.headers).await,
                 None => Ok(Answer { body: response.result?, headers: response.headers }),
             }
         };
@@ -62,7 +55,7 @@ impl ForwardedAttempt<'_> {
 
     /// Requests the caller's input stream only once the handler reads it, so that the call can fail
     /// over until then.
-    async fn forward_input(&self, mut input: CallInput, has_progressed: &AtomicBool) {
+    async fn forward_input(&self, mut input: CallInput) {
         if poll_fn(|cx| input.writer.poll_wanted(cx)).await.is_err() {
             return;
         }
@@ -83,7 +76,7 @@ impl ForwardedAttempt<'_> {
             done.map(drop)
         };
         let next = |cx: &mut Context<'_>| items.lock().poll_next(cx);
-        match self.forward_items(next, &mut poll_handler, &mut input.writer, has_progressed).await {
+        match self.forward_items(next, &mut poll_handler, &mut input.writer).await {
             Ok(()) => {
                 // The reply reports a failure.
                 poll_fn(|cx| poll_handler(&mut input.writer, cx)).await;
@@ -101,28 +94,12 @@ impl ForwardedAttempt<'_> {
         &self,
         mut items: Box<ReplyItems>,
         headers: &Headers,
-        has_progressed: &AtomicBool,
     ) -> Result<Answer, RpcError> {
         self.call.has_items.store(true, Ordering::Relaxed);
         self.has_reply_stream.store(true, Ordering::Relaxed);
         self.set_caller_timeout(None);
-        for (key, value) in headers.iter() {
-            let set = self.call.incoming.lease.reply_header(key, value);
-            set.map_err(|error| RpcError::ReplyUnwritable(error.to_string()))?;
-        }
+        self.call.incoming.lease.replace_reply_headers(headers.clone());
         let mut writer = self.call.incoming.lease.reply_items().map_err(|_| RpcError::Aborted)?;
-        let is_finished = AtomicBool::new(false);
-        let idle_at_shutdown = async {
-            self.call.hop.stopping().cancelled().await;
-            sleep(SHUTDOWN_IDLE_TIMEOUT).await;
-            while has_progressed.swap(false, Ordering::Relaxed) {
-                sleep(SHUTDOWN_IDLE_TIMEOUT).await;
-            }
-            // A finished stream is not idle, and its caller may only be slow.
-            while is_finished.load(Ordering::Relaxed) && self.call.mesh().waits_for_lost_peers() {
-                sleep(LOST_PEER_POLL_INTERVAL).await;
-            }
-        };
         let idle_timeout = self.return_type().and_then(|return_type| return_type.idle_timeout);
         let mut is_source_pending = false;
         let next = |cx: &mut Context<'_>| {
@@ -137,23 +114,10 @@ impl ForwardedAttempt<'_> {
             polled
         };
         let delivered = async {
-            self.forward_items(next, |_, _| Poll::Pending, &mut writer, has_progressed).await?;
-            is_finished.store(true, Ordering::Relaxed);
-            let mut progress = writer.progress();
-            let finished = poll_fn(|cx| {
-                if std::mem::replace(&mut progress, writer.progress()) != progress {
-                    has_progressed.store(true, Ordering::Relaxed);
-                }
-                writer.poll_finish(cx)
-            });
-            finished.await.map_err(|_| Interrupted::ReceiverClosed)
+            self.forward_items(next, |_, _| Poll::Pending, &mut writer).await?;
+            poll_fn(|cx| writer.poll_finish(cx)).await.map_err(|_| Interrupted::ReceiverClosed)
         };
-        let forwarded = tokio::select! {
-            biased;
-            delivered = delivered => delivered,
-            () = idle_at_shutdown => Err(Interrupted::ReceiverClosed),
-        };
-        match forwarded {
+        match delivered.await {
             Ok(()) => Ok(Answer::default()),
             Err(Interrupted::Source(error)) => Err(error),
             Err(Interrupted::ReceiverClosed) => Err(RpcError::Aborted),
@@ -167,7 +131,6 @@ impl ForwardedAttempt<'_> {
         mut next: impl FnMut(&mut Context<'_>) -> Poll<Result<Option<Bytes>, E>>,
         mut receiver_done: impl FnMut(&mut ItemWriter, &Context<'_>) -> Poll<()>,
         writer: &mut ItemWriter,
-        has_progressed: &AtomicBool,
     ) -> Result<(), Interrupted<E>> {
         // The first write starts the result stream, even if it carries no item yet.
         let mut buffer = ItemBuffer::default();
@@ -205,7 +168,6 @@ impl ForwardedAttempt<'_> {
                 flushed => flushed.map_err(|_| Interrupted::ReceiverClosed),
             });
             flushed.await?;
-            has_progressed.store(true, Ordering::Relaxed);
             let delay = self.call.hop.pace(bytes);
             if !delay.is_zero() {
                 sleep(delay).await;

@@ -25,7 +25,7 @@ use super::contract::{Claim, ClaimState, LockHolder, MAX_NAME_BYTES};
 use super::session::standby::AcquireMode;
 use super::session::{LocalClaim, LockManager, LockPurpose, SessionState, VoterSession};
 use super::{Lock, LockError};
-use crate::contract::wire_keys::SINGLETON_HEADER;
+use crate::contract::fields::ForSingleton;
 use crate::node::Node;
 use crate::node::support::spawn;
 use crate::observe::meter::locks::LockUnit;
@@ -225,8 +225,11 @@ async fn acquire(
             let wait = wait && !matches!(mode, Some(AcquireMode::Try));
             let name = &guard.name;
             let state = manager.voters.call_leader(max_unavailable, |voters, target| {
-                let call = voters.acquire(claim, name.to_string(), wait).to(target).no_wait();
-                if needs_grant { call.header(SINGLETON_HEADER, "") } else { call }
+                let mut call = voters.acquire(claim, name.to_string(), wait).to(target).no_wait();
+                if needs_grant {
+                    call.spec.options.set_field(&ForSingleton);
+                }
+                call
             });
             state.await
         };

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use crate::contract::context::Context;
-pub use crate::contract::wire_keys::{NAME_HEADER, SINGLETON_HEADER};
+use crate::contract::fields::{ForSingleton, HiddenName};
 use crate::node::support::since_epoch;
 
 /// The service name that each voter advertises in the directory.
@@ -205,4 +205,14 @@ pub trait LockVoters {
     /// free locks.
     #[api(idempotent, timeout = "25s", max_concurrent = 2_000)]
     async fn free_locks(&self, names: Vec<String>) -> Result<Vec<String>, NotLeading>;
+}
+
+/// The name that a hidden node, which no directory lists, gives when it opens a session.
+pub fn hidden_name(cx: &Context) -> Option<String> {
+    cx.unrecorded_headers().field().map(|HiddenName(name)| name)
+}
+
+/// Whether the caller requests the lock of a singleton.
+pub fn is_for_singleton(cx: &Context) -> bool {
+    cx.unrecorded_headers().has_field::<ForSingleton>()
 }

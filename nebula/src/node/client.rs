@@ -152,7 +152,7 @@ impl StoredCall {
     ///
     /// Dropping the future cancels the call. The method may have run, completely or in part.
     pub async fn make(&self, node: &Node, timeout: Duration) -> Result<(), CallError<String>> {
-        self.call_via(node.calling_node(), timeout, &[]).await.0
+        self.call_via(node.calling_node(), timeout, None, None).await.0
     }
 }
 

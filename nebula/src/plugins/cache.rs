@@ -53,7 +53,7 @@ const MAX_TTL_MS: u64 = 30 * 24 * 60 * 60 * 1000;
 /// |---|---|
 /// | a [header](crate::Context::header) | reads it, or forwards it to a nested call or a job |
 /// | all headers, including the trace | reads [all](crate::Context::headers) |
-/// | the [calling node](crate::Context::caller) | reads it |
+/// | the [calling node](crate::Context::caller), or the background job and its attempt | reads it |
 /// | what a `before` hook has read of these | looks up an [extension](crate::Context::extension) |
 /// | the headers that the node's calls [inherit](crate::NodeBuilder::inherit_header), the priority, the caller's cluster, and OpenTelemetry's baggage | always |
 ///

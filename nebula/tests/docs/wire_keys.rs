@@ -1,5 +1,5 @@
 //! Each header and metadata key is defined once, in its crate's `wire_keys.rs`, and has a row in the
-//! protocol page's table.
+//! protocol page's table. Each field has a tag of its own, and a row in the table of fields.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,6 +7,7 @@ use crate::log_targets::CRATES;
 use crate::page::{Page, code, files, read};
 
 const PROTOCOL_PAGE: &str = "docs/internals/protocol.md";
+const FIELDS_FILE: &str = "nebula/src/contract/fields.rs";
 const KEYS_FILE: &str = "/wire_keys.rs";
 /// The reserved prefix, and the names of threads and programs that look like headers.
 const NOT_KEYS: [&str; 5] =
@@ -129,6 +130,35 @@ fn protocol_page_lists_exactly_the_defined_keys() {
     assert!(missing.is_empty(), "add {missing:?} to the table of keys in {PROTOCOL_PAGE}");
     let unknown = Vec::from_iter(documented.difference(&defined));
     assert!(unknown.is_empty(), "no `wire_keys.rs` defines {unknown:?} of {PROTOCOL_PAGE}");
+}
+
+/// The tag and the name of each field: from nebula's table, and from each `impl` elsewhere.
+fn defined_fields() -> Vec<(u8, String)> {
+    let table = read(FIELDS_FILE);
+    let rows = table.lines().filter_map(|line| line.trim().strip_suffix(',')?.split_once(" => "));
+    let mut fields = Vec::from_iter(rows.map(|(tag, name)| (tag.parse().unwrap(), name.into())));
+
+    for file in source_files().filter(|file| file != FIELDS_FILE) {
+        for item in product_code(&read(&file)).split("impl Field for ").skip(1) {
+            let (name, rest) = item.split_once(" { const TAG: u8 = ").unwrap();
+            fields.push((rest.split_once(';').unwrap().0.parse().unwrap(), name.into()));
+        }
+    }
+    fields.sort();
+    fields
+}
+
+#[test]
+fn protocol_page_lists_exactly_the_defined_fields_whose_tags_are_unique() {
+    let defined = defined_fields();
+    assert!(defined.is_sorted_by(|a, b| a.0 < b.0), "two fields share a tag: {defined:?}");
+
+    let tables = Page::read(PROTOCOL_PAGE).tables();
+    let table = tables.iter().find(|table| table.heading == "Fields of calls").unwrap();
+    let rows = table.column("tag").into_iter().zip(table.column("field"));
+    let documented: Vec<(u8, String)> =
+        rows.map(|(tag, name)| (tag.parse().unwrap(), name.trim_matches('`').into())).collect();
+    assert_eq!(defined, documented, "the table of fields in {PROTOCOL_PAGE} is outdated");
 }
 
 #[test]

@@ -11,6 +11,14 @@ use tokio::time::{Instant, sleep};
 
 use crate::fleet::fixture::*;
 
+/// The field with the encoding of a body, in which 1 is JSON.
+#[derive(serde::Deserialize, serde::Serialize)]
+struct Encoding(u8);
+
+impl macula::rpc::Field for Encoding {
+    const TAG: u8 = 16;
+}
+
 /// Returns the request with which a hub delivers `Till.run` from `caller`, who means `name`.
 fn delivery(caller: &Node, hub: &Node, leaf: &Node, name: &str, selector: &str) -> Request {
     let listed = hub.mesh().leaf(&leaf.id()).unwrap();
@@ -24,7 +32,7 @@ fn delivery(caller: &Node, hub: &Node, leaf: &Node, name: &str, selector: &str) 
         DeadlineBudget::fixed(Instant::now() + SECOND),
     );
     let mut request = Request { key: run.key, ..request };
-    request.headers.insert("nebula-codec", "json").unwrap();
+    request.headers.set_field(&Encoding(1));
     let mut tail = Vec::new();
     caller.mesh().sign_call(&to, &address, &mut request, &mut tail);
     request.body = [&request.body[..], &tail.concat()].concat().into();

@@ -111,9 +111,9 @@ async fn call_by_name_with_invalid_or_too_many_headers_is_rejected() {
     let (first, second) = pair(&mut site).await;
     for node in [&first, &second] {
         let call = || node.call_raw("Inner", "seen", json!([]));
-        let full = (0..31).fold(call(), |call, n| call.header(format!("k{n}"), "v"));
+        let full = (0..32).fold(call(), |call, n| call.header(format!("k{n}"), "v"));
         assert_eq!(full.await.unwrap(), json!([null, null]));
-        let more = (0..32).fold(call(), |call, n| call.header(format!("k{n}"), "v"));
+        let more = (0..33).fold(call(), |call, n| call.header(format!("k{n}"), "v"));
         for wrong in [more, call().header("No", "v")] {
             let error = wrong.await.unwrap_err();
             assert_matches!(error, CallError::Protocol(_));

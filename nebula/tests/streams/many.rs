@@ -127,7 +127,7 @@ async fn handler_can_extend_the_deadline_while_it_waits_for_the_first_item() {
     for feeds in clients(&mut cluster).await {
         let late = stream::iter([1_u8]).then(|item| sleep(11 * SECOND).map(move |()| item));
         let headers = feeds.wait_patiently(late).await.unwrap();
-        assert!(!headers.iter().any(|key| key == "nebula-keep-deadline"), "{headers:?}");
+        assert!(!headers.iter().any(|key| key.starts_with("nebula-")), "{headers:?}");
     }
 }
 

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use nebula::CallError;
 use nebula::call::{Executed, KEY_HEADER, Outcome as CallOutcome, StoredCall};
+use nebula::extend::jobs::JobDecision;
 use nebula::extend::util::backoff::{Backoff, jitter};
 
 use super::isolation;
 use super::settings::Settings;
-use crate::current::{DISCARD, SNOOZE_PREFIX};
 use crate::policy::limits::clamp_to_millis;
 
 /// The time that a statement, and then a call or its cancellation, may take to arrive.
@@ -60,19 +60,16 @@ pub(crate) enum Outcome {
 }
 
 impl Outcome {
-    /// Classifies the result of a call. `decision` is the handler's reply header.
+    /// Classifies the result of a call. The handler's `decision` takes precedence.
     pub(crate) fn from_call(
         result: &Result<(), CallError<String>>,
-        decision: Option<&str>,
+        decision: Option<JobDecision>,
         call: &StoredCall,
     ) -> Self {
-        if decision == Some(DISCARD) {
-            return Self::Discarded;
-        }
-        if let Some(millis) =
-            decision.and_then(|text| text.strip_prefix(SNOOZE_PREFIX)?.parse().ok())
-        {
-            return Self::Snoozed(clamp_to_millis(Duration::from_millis(millis)));
+        match decision {
+            Some(JobDecision::Discard) => return Self::Discarded,
+            Some(JobDecision::Snooze(delay)) => return Self::Snoozed(clamp_to_millis(delay)),
+            None => {}
         }
 
         let Err(error) = result else { return Self::Done };

@@ -18,7 +18,7 @@ use nebula::call::{StoredCall, TraceContext};
 use nebula::codec::{self, Format};
 use nebula::extend::NodeExt as _;
 use nebula::extend::directory::NodeStatus;
-use nebula::extend::jobs::{JOB_HEADER, limits_on, make_with_headers, timeout_on};
+use nebula::extend::jobs::{JobAttempt, limits_on, make_attempt, timeout_on};
 use nebula::extend::util::Discard as _;
 use nebula::extend::work::{TRACEPARENT_HEADER, WorkOutcome, WorkStart};
 use nebula::{CallError, Node};
@@ -161,15 +161,13 @@ impl Attempt {
             return (Outcome::Released, "the runner stopped before the call".to_owned());
         }
 
-        let job_header = format!("{id} {} {}", history.attempts, history.max_attempts);
-        let trace = trace.map(|trace| trace.to_string());
-        let mut headers = vec![(JOB_HEADER, job_header.as_str())];
-        headers.extend(trace.as_deref().map(|trace| (TRACEPARENT_HEADER, trace)));
-        let mut response = pin!(make_with_headers(node, call, timeout_on(node, call), &headers));
+        let job =
+            JobAttempt { id: *id, attempt: history.attempts, max_attempts: history.max_attempts };
+        let mut response = pin!(make_attempt(node, call, timeout_on(node, call), job, trace));
 
         // Many calls finish in their first poll, and need no timer.
         let first_poll = std::future::poll_fn(|cx| Poll::Ready(response.as_mut().poll(cx))).await;
-        let (result, reply_headers) = match first_poll {
+        let (result, decision) = match first_poll {
             Poll::Ready(response) => response,
             Poll::Pending => tokio::select! {
                 // Check the lease first, so that a handler does not resume after the process was
@@ -181,8 +179,7 @@ impl Attempt {
             },
         };
 
-        let job_reply = reply_headers.get(JOB_HEADER);
-        let outcome = Outcome::from_call(&result, job_reply, call);
+        let outcome = Outcome::from_call(&result, decision, call);
         match (outcome, result) {
             (Outcome::Done, _) => (Outcome::Done, String::new()),
             (Outcome::Discarded, Ok(())) => (Outcome::Discarded, "discarded by its handler".into()),

@@ -74,6 +74,14 @@ async fn serve(node: &Node, store: Store) {
     node.serve(Service::keyed(make)).await.unwrap();
 }
 
+/// The field with the actors that wait for a call.
+#[derive(serde::Deserialize, serde::Serialize)]
+struct WaitingActors(Vec<u64>);
+
+impl macula::rpc::Field for WaitingActors {
+    const TAG: u8 = 31;
+}
+
 #[tokio::test(start_paused = true)]
 async fn stored_call_reaches_its_actor_without_headers_of_the_storing_actors() {
     let (mut cluster, (worker, runs)) = (Cluster::new(1), Runs::new());
@@ -98,7 +106,8 @@ async fn stored_call_reaches_its_actor_without_headers_of_the_storing_actors() {
     }
     let call_back = async {
         let run = runs.expect("mail").await;
-        assert_eq!((run.cx.header("nebula-key"), run.cx.header("nebula-turns")), (None, None));
+        assert_eq!(run.cx.header("nebula-key"), None);
+        assert!(!run.cx.headers().has_field::<WaitingActors>());
         assert_eq!(carts.key("ada").remind().await, Ok(4));
         run.succeed();
     };

@@ -9,7 +9,7 @@ use nebula::Context;
 use nebula::extend::NodeExt as _;
 use nebula::extend::locks::{
     Claim, ClaimState, HeldLockInfo, JobRun, LockHolder, LockVoters, MAX_COUNT, MAX_WAIT,
-    NAME_HEADER, NotLeading, SINGLETON_HEADER, SessionId, time_of_day,
+    NotLeading, SessionId, hidden_name, is_for_singleton, time_of_day,
 };
 use nebula::extend::util::Mutex;
 use nebula::trust::access::Permission;
@@ -46,7 +46,7 @@ impl LockService {
     fn authorize(&self, cx: &Context, lock: &str) -> Result<(), NotLeading> {
         let Some(caller) = cx.caller() else { return Ok(()) };
         let access = self.engine.node.access();
-        let is_singleton = cx.header(SINGLETON_HEADER).is_some()
+        let is_singleton = is_for_singleton(cx)
             || self.service_locks.lock().is_singleton(lock, self.started.elapsed());
 
         // The grant comes first, because `guards_actors` searches the directory.
@@ -87,7 +87,7 @@ impl LockService {
 impl LockVoters for LockService {
     async fn open(&self, cx: &Context, session: SessionId) -> Result<bool, NotLeading> {
         let caller_name = cx.caller().map(|caller| &*caller.name).filter(|name| !name.is_empty());
-        let name = caller_name.or_else(|| cx.header(NAME_HEADER)).unwrap_or_default();
+        let name = caller_name.map(str::to_owned).or_else(|| hidden_name(cx)).unwrap_or_default();
         let node = name[..name.floor_char_boundary(MAX_NODE_NAME_BYTES)].to_owned();
         let outcome = self.engine.apply(Command::Open { session, node }).await?;
         Ok(outcome == Outcome::Done)
@@ -131,7 +131,7 @@ impl LockVoters for LockService {
         wait: bool,
     ) -> Result<ClaimState, NotLeading> {
         self.authorize(cx, &name)?;
-        if cx.header(SINGLETON_HEADER).is_some() {
+        if is_for_singleton(cx) {
             self.service_locks.lock().record_singleton(&name, self.started.elapsed());
         }
 

@@ -17,6 +17,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::limits::{MAX_EXTENSIONS, MAX_TIME_LEFT};
+use crate::wire::headers::fields::Field;
 use crate::wire::headers::{HeaderError, Headers};
 
 /// Longer than any process runs: about 30 years.
@@ -160,8 +161,22 @@ impl ReplyHeaderCollector {
         Ok(true)
     }
 
-    pub(crate) fn clear(&mut self) {
-        (self.all, self.without_body) = (Headers::new(), None);
+    /// Sets a field that does not come from the body. Returns false if it does not fit.
+    pub(crate) fn set_field(&mut self, field: &impl Field) -> bool {
+        self.without_body.iter_mut().chain([&mut self.all]).all(|headers| headers.set_field(field))
+    }
+
+    /// Sets a field of the body. Returns false if it does not fit, or the body was abandoned.
+    pub(crate) fn set_field_from_body(&mut self, field: &impl Field) -> bool {
+        if self.is_body_abandoned {
+            return false;
+        }
+        self.without_body.get_or_insert_with(|| self.all.clone());
+        self.all.set_field(field)
+    }
+
+    pub(crate) fn replace(&mut self, headers: Headers) {
+        (self.all, self.without_body) = (headers, None);
     }
 
     /// Abandons the body: its headers are removed, and further ones are ignored.

@@ -3,11 +3,16 @@ use std::collections::BTreeMap;
 use proptest::prelude::*;
 
 use super::*;
+use crate::wire_keys::StreamLimit;
 
-/// Generates valid headers.
+/// Generates valid headers, some with a field.
 pub(crate) fn headers() -> impl Strategy<Value = Headers> {
-    prop::collection::btree_map("[a-z0-9._-]{1,20}", ".{0,40}", 0..8).prop_map(|pairs| {
+    let pairs = prop::collection::btree_map("[a-z0-9._-]{1,20}", ".{0,40}", 0..8);
+    (pairs, any::<Option<u32>>()).prop_map(|(pairs, limit)| {
         let mut headers = Headers::new();
+        if let Some(limit) = limit {
+            headers.set_field(&StreamLimit(limit));
+        }
         pairs.iter().for_each(|(key, value)| headers.insert(key, value).unwrap());
         headers
     })
@@ -55,10 +60,10 @@ proptest! {
             for (key, value) in &known {
                 prop_assert_eq!(headers.get(key), Some(&**value));
             }
-            let block = headers.block();
+            let block = headers.to_block();
             prop_assert!(block.len() <= MAX_HEADERS_BYTES);
             if !known.is_empty() {
-                prop_assert_eq!(Headers::read(block.as_bytes()), Some(headers.clone()));
+                prop_assert_eq!(Headers::read(&block), Some(headers.clone()));
             }
         }
     }
@@ -68,7 +73,7 @@ proptest! {
         bytes in prop::collection::vec(any::<u8>(), 0..300),
     ) {
         if let Some(headers) = Headers::read(&bytes) {
-            prop_assert_eq!(headers.block().as_bytes(), &bytes);
+            prop_assert_eq!(headers.to_block(), bytes);
         }
     }
 
@@ -77,12 +82,12 @@ proptest! {
         headers in headers(), at: prop::sample::Index, byte: u8,
     ) {
         prop_assume!(!headers.is_empty());
-        let mut block = headers.block().as_bytes().to_vec();
+        let mut block = headers.to_block();
         let at = at.index(block.len());
         prop_assume!(block[at] != byte);
         block[at] = byte;
         if let Some(other) = Headers::read(&block) {
-            prop_assert_eq!(other.block().as_bytes(), &block);
+            prop_assert_eq!(other.to_block(), block);
             prop_assert!(other.iter().all(|(key, value)| check(key, value).is_ok()));
         }
     }
@@ -105,7 +110,7 @@ fn header_limits_apply_when_inserting_and_when_reading() {
     assert_eq!(Headers::read(&block(&[("a", &value)])), None);
     assert!(headers.is_empty());
     headers.insert(&"k".repeat(64), &value[1..]).unwrap();
-    assert!(Headers::read(headers.block().as_bytes()).is_some());
+    assert!(Headers::read(&headers.to_block()).is_some());
 
     let keys: Vec<_> = (10..43).map(|n| n.to_string()).collect();
     let mut headers = Headers::new();
@@ -120,10 +125,10 @@ fn header_limits_apply_when_inserting_and_when_reading() {
     for (key, room) in [("a", 8188), ("b", 8187)] {
         headers.insert(key, &value[..room]).unwrap();
     }
-    assert_eq!(headers.block().len(), MAX_HEADERS_BYTES - 1);
+    assert_eq!(headers.block_len(), MAX_HEADERS_BYTES - 1);
     assert_eq!(headers.insert("b", &value[..8189]), Err(HeaderError::TooLarge { bytes: 16385 }));
     headers.insert("b", &value[..8188]).unwrap();
-    assert!(Headers::read(headers.block().as_bytes()).is_some());
+    assert!(Headers::read(&headers.to_block()).is_some());
     let over = ["a", "b"].map(|key| (key, &value[..8189]));
     assert_eq!(Headers::read(&block(&over)), None);
 }
@@ -146,7 +151,7 @@ fn longest_value_has_the_bytes_of_its_sample() {
     let sample = [&[5, 0, 64][..], b"token", &[b'x'; 8192]].concat();
     let mut headers = Headers::new();
     headers.insert("token", &"x".repeat(8192)).unwrap();
-    assert_eq!(headers.block().as_bytes(), sample);
+    assert_eq!(headers.to_block(), sample);
     assert_eq!(Headers::read(&sample), Some(headers));
 }
 

@@ -149,6 +149,16 @@ fn empty_headers_take_no_bytes_and_invalid_headers_are_rejected() {
     assert_eq!(Message::peek_call_id(&[14, 6]), Some(Ok(6)));
 }
 
+#[test]
+fn reply_with_an_unknown_status_is_an_unknown_outcome_whatever_follows() {
+    for frame in [&[2, 5, 2, 0, 99][..], &[15, 5, 2, 0, 99, 0xff, 0xff]] {
+        let (status, headers) = (ReplyStatus::OutcomeUnknown, Headers::new());
+        let body = "the node replied with the unknown status 99".into();
+        let expected = Message::Reply { id: 5, load: 2, status, headers, body };
+        assert_eq!(Message::decode(Bytes::copy_from_slice(frame)), Ok(expected));
+    }
+}
+
 /// The sample of protocol version 7. These bytes must never change.
 #[test]
 fn item_limit_keeps_its_encoding() {

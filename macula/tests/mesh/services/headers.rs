@@ -3,7 +3,7 @@
 use std::sync::Mutex;
 
 use macula::Limits;
-use macula::rpc::{MAX_HEADERS, MAX_HEADERS_BYTES, Response};
+use macula::rpc::{MAX_FIELDS_BYTES, MAX_HEADERS, MAX_HEADERS_BYTES, Reason, Response};
 
 use super::*;
 
@@ -39,9 +39,12 @@ impl Handler for RecordingHandler {
     }
 }
 
-/// The headers of the reply: the same values under reversed keys.
+/// The headers of the reply: the same values under reversed keys, and the same field.
 fn returned(headers: &Headers) -> Headers {
     let mut returned = Headers::new();
+    if let Some(reason) = headers.field::<Reason>() {
+        assert!(returned.set_field(&reason));
+    }
     for (key, value) in headers.iter() {
         returned.insert(&key.chars().rev().collect::<String>(), value).unwrap();
     }
@@ -73,7 +76,7 @@ fn token() -> Headers {
     headers
 }
 
-/// The maximum number of headers, at the maximum total length.
+/// The maximum number of headers, at the maximum total length, and the longest field.
 fn most() -> Headers {
     let mut headers = Headers::new();
     for n in 0..MAX_HEADERS {
@@ -81,6 +84,8 @@ fn most() -> Headers {
         headers.insert(&format!("k-{}", n + 10), &"v".repeat(room)).unwrap();
     }
     headers.insert("one-more", "").unwrap_err();
+    // The tag, the variant and two lengths take six bytes.
+    assert!(headers.set_field(&Reason::Unavailable("r".repeat(MAX_FIELDS_BYTES - 6))));
     headers
 }
 

@@ -22,12 +22,12 @@ pub use macula::{HeldServices, ServeError};
 pub use nebula_util::fnv::method_id;
 
 pub use crate::bridges::drain_guard::DrainGuard;
+pub use crate::contract::fields::{RequiredVersion, WaitingActors};
 pub use crate::contract::info::bridges::{
     BRIDGE_METHOD, IMPORTS_PREFIX, UNRESPONSIVE_MARKER, any_cluster, in_cluster, versions_of,
 };
 pub use crate::contract::wire_keys::{
-    CLUSTERS_METADATA, KNOWN_CLUSTERS_METADATA, TURNS_HEADER, VERSION_HEADER, VERSIONS_METADATA,
-    VIA_HEADER,
+    CLUSTERS_METADATA, KNOWN_CLUSTERS_METADATA, VERSIONS_METADATA, VIA_HEADER,
 };
 pub use crate::forward::{Forwarder, Hop, Target, ordered_key};
 use crate::node::Node;

@@ -2,14 +2,15 @@
 
 use std::time::Duration;
 
-use macula::rpc::Headers;
 use nebula_codec::size_limit::count_discarded;
 
 pub use crate::call::client::stored::ConcurrencyLimits;
 use crate::call::client::stored::StoredCall;
 use crate::call::error::CallError;
 use crate::contract::context::Context;
-pub use crate::contract::wire_keys::JOB_HEADER;
+use crate::contract::context::errors::ReplyHeaderError;
+use crate::contract::context::trace::TraceContext;
+pub use crate::contract::fields::{JobAttempt, JobDecision};
 use crate::node::Node;
 
 /// Runs a conversion into a [`StoredCall`], which stops encoding arguments above `limit` bytes.
@@ -25,20 +26,34 @@ pub fn with_size_limit<T>(limit: usize, convert: impl FnOnce() -> T) -> Result<T
     }
 }
 
-/// Like [`StoredCall::make`], but adds `headers` to the call, and also returns the [reply
-/// headers](Context::reply_header), even with an application error. A header that is invalid or
-/// does not fit is omitted.
+/// Like [`StoredCall::make`], for an attempt of a job, whose span is `trace`. Also returns the
+/// handler's decision, even with an application error.
 ///
 /// # Cancel safety
 ///
 /// Dropping the future cancels the call. The method may have run, completely or in part.
-pub async fn make_with_headers(
+pub async fn make_attempt(
     node: &Node,
     call: &StoredCall,
     timeout: Duration,
-    headers: &[(&str, &str)],
-) -> (Result<(), CallError<String>>, Headers) {
-    call.call_via(node.calling_node(), timeout, headers).await
+    job: JobAttempt,
+    trace: Option<TraceContext>,
+) -> (Result<(), CallError<String>>, Option<JobDecision>) {
+    call.call_via(node.calling_node(), timeout, Some(job), trace).await
+}
+
+/// The job for which a handler runs, as its caller claims. `None` for an ordinary call.
+pub fn current_attempt(cx: &Context) -> Option<JobAttempt> {
+    cx.job_attempt()
+}
+
+/// Adds a handler's decision to its reply, and replaces an earlier one.
+///
+/// # Errors
+///
+/// Fails if the reply can no longer carry it, like [`Context::reply_header`].
+pub fn send_decision(cx: &Context, decision: JobDecision) -> Result<(), ReplyHeaderError> {
+    cx.reply_field(&decision)
 }
 
 /// Like [`StoredCall::timeout`], but if neither the call nor its client set a timeout, prefers the
@@ -68,9 +83,4 @@ pub fn spare_concurrency(node: &Node, service: &str, method: &str) -> Option<Con
         method: method.concurrency().map(|limit| spare(limit, gate.running() + gate.queued())),
         service: info.concurrency().map(|limit| spare(limit, served.load())),
     })
-}
-
-/// Removes the reply headers of a call, to make room for one that must be sent.
-pub fn clear_reply_headers(cx: &Context) {
-    cx.control().clear_reply_headers();
 }

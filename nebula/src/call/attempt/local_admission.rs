@@ -26,7 +26,6 @@ use crate::contract::payload::codec::CallCodec;
 use crate::contract::payload::stored;
 use crate::contract::payload::streams::item_errors::ItemErrors;
 use crate::contract::payload::values::{CallPayload, TypedPayload};
-use crate::contract::wire_keys::STREAM_HEADER;
 use crate::serve::execution::running::{RunningCall, decode};
 use crate::serve::failure::Failure;
 use crate::serve::served::ServedService;
@@ -64,9 +63,6 @@ impl UnadmittedCall {
     ) -> Self {
         let mut headers = plan.headers.clone();
         let codec = CallCodec::take_from(&mut headers).unwrap_or_default();
-        if codec.is_json() {
-            headers.remove(STREAM_HEADER);
-        }
 
         Self {
             method_index: plan.method.index_in(&served).unwrap_or(u16::MAX),

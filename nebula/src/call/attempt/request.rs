@@ -6,7 +6,7 @@ use std::task::Waker;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use macula::rpc::{DeadlineBudget, DeadlineExtension, Request, ResponseFuture};
-use macula::rpc::{STREAM_LIMIT_HEADER, SentFlag};
+use macula::rpc::{SentFlag, StreamLimit};
 use nebula_codec::size_limit::with_size_limit;
 use nebula_util::discard::Discard as _;
 use tokio::time::{Instant, timeout_at};
@@ -18,9 +18,7 @@ use crate::call::plan::calling_node::{CallingNode, in_runtime};
 use crate::call::plan::proxy::{Dispatch, Outbound};
 use crate::call::reply::NodeRef;
 use crate::call::streams::upload;
-use crate::contract::info::hints::CallHints;
-
-use crate::contract::wire_keys::{KEEP_DEADLINE_HEADER, RUN_TIME_HEADER};
+use crate::contract::fields::{CallHints, KeepDeadline, WantsReport};
 
 /// The parts of a request other than the call's arguments and options.
 #[derive(Clone)]
@@ -105,7 +103,7 @@ impl RemoteRequest {
             method: plan.wire_id(),
             key: encoding.key(self.key),
             body: body.first,
-            headers: encoding.add_headers(&plan.headers)?,
+            headers: encoding.add_fields(&plan.headers),
             leave_if_silent: false,
             is_paced: false,
             term: self.time_budget,
@@ -114,18 +112,17 @@ impl RemoteRequest {
         };
 
         if let Some(limit) = plan.streams.and_then(|options| options.declared_limit) {
-            request.headers.insert_optional(STREAM_LIMIT_HEADER, &limit.to_string());
+            request.headers.set_field(&StreamLimit(limit));
         }
         if plan.streams.is_some_and(|options| options.keeps_deadline) {
-            request.headers.insert_optional(KEEP_DEADLINE_HEADER, "");
+            request.headers.set_field(&KeepDeadline);
         }
         if let Some(route) = &plan.via.route {
-            route.add_headers(plan, encoding, self.hints(plan), &mut request.headers)?;
+            route.add_fields(plan, encoding, self.hints(plan), &mut request.headers)?;
         }
-
-        // The run time is not requested if the call's headers are full.
-        self.requests_run_time =
-            self.requests_run_time && request.headers.insert_optional(RUN_TIME_HEADER, "");
+        if self.requests_run_time {
+            request.headers.set_field(&WantsReport);
+        }
         Ok((request, body.tail))
     }
 

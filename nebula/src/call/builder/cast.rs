@@ -31,8 +31,8 @@ use crate::call::plan::spec::{CallSpec, UnsentCall};
 use crate::call::plan::start::CallStart;
 use crate::call::unicast::driver::CallDriver;
 use crate::call::unicast::future::{CallDispatch, UnicastState};
-use crate::contract::context::cast_terms::CastTerms;
 use crate::contract::context::current_service;
+use crate::contract::fields::CastTerms;
 use crate::contract::info::limits::CallTimeLimits;
 use crate::contract::info::policy::Policy;
 use crate::contract::payload::method::Method;
@@ -167,7 +167,7 @@ async fn begin(
         // Only a node has the windows that bound what the mailbox must admit.
         if spec.client_state.backend.node().is_some() {
             let terms = CastTerms { timeout: limits.timeout(), extensions: limits.extensions() };
-            terms.write(&mut start.headers);
+            start.headers.set_field(&terms);
             limits = CallTimeLimits::new(terms.timeout, MAX_EXTENSIONS);
         }
         // A message to an actor inherits no deadline, or a chain of messages would end with it.

@@ -42,8 +42,9 @@ use crate::call::unicast::future::UnicastState;
 use crate::cluster::Selector;
 use crate::contract::context::OuterCall;
 use crate::contract::context::header_reads::record_inherited;
-use crate::contract::context::trace::otel;
+use crate::contract::context::trace::{TraceContext, otel};
 use crate::contract::error::Error;
+use crate::contract::fields::{JobAttempt, JobDecision, Stored};
 use crate::contract::info::MethodInfo;
 use crate::contract::info::limits::TIMEOUT_MAX;
 use crate::contract::payload::codec::CallCodec;
@@ -53,7 +54,7 @@ use crate::contract::payload::method::Idempotent;
 use crate::contract::payload::streams::SentToMany;
 use crate::contract::payload::types::TypesKey;
 use crate::contract::payload::values::{CallPayload, CallValues, TypedPayload};
-use crate::contract::wire_keys::{CASTS_HEADER, STORED_HEADER, TRACEPARENT_HEADER, VIA_HEADER};
+use crate::contract::wire_keys::{TRACEPARENT_HEADER, VIA_HEADER};
 
 /// A serializable call that can be stored, and made later by any node. The `nebula-jobs` crate
 /// keeps such calls in Postgres.
@@ -133,7 +134,6 @@ impl OuterHeaders {
         // A stored call starts with an empty bridge path, even if the enclosing call has crossed
         // bridges. It runs in the background, so it does not inherit the priority either.
         headers.remove(VIA_HEADER);
-        headers.remove(CASTS_HEADER);
         headers.remove(PRIORITY_HEADER);
         Self(headers)
     }
@@ -356,21 +356,29 @@ impl StoredCall {
         text_of(&self.args)
     }
 
-    /// Makes the call from `node`, with the `extra` headers. Returns the outcome, with a method
-    /// error as a string, and the headers of the reply.
+    /// Makes the call from `node`, for `job` and as a child of `trace` if they are given. Returns the
+    /// outcome, with a method error as a string, and the handler's decision about the job.
     ///
     /// Boxed, so that the future is compiled once and not in each calling crate.
     pub(crate) fn call_via<'a>(
         &'a self,
         node: &'a Arc<CallingNode>,
         timeout: Duration,
-        extra: &'a [(&'a str, &'a str)],
-    ) -> BoxFuture<'a, (Result<(), CallError<String>>, Headers)> {
+        job: Option<JobAttempt>,
+        trace: Option<TraceContext>,
+    ) -> BoxFuture<'a, (Result<(), CallError<String>>, Option<JobDecision>)> {
         Box::pin(async move {
-            let mut options = match self.options(timeout, extra) {
+            let mut options = match self.options(timeout) {
                 Ok(options) => options,
-                Err(error) => return (Err(error), Headers::new()),
+                Err(error) => return (Err(error), None),
             };
+            if let Some(job) = job {
+                options.set_field(&job);
+            }
+            if let Some(trace) = trace {
+                let headers = &mut options.extra().headers.headers;
+                headers.insert_optional(TRACEPARENT_HEADER, &trace.to_string());
+            }
             let metadata = options.request_metadata();
 
             let method = CalledMethod::stored(&self.service, &self.method, self.signature.clone());
@@ -385,29 +393,20 @@ impl StoredCall {
                 Some(error) if outcome.is_ok() => Err(CallError::App(error)),
                 _ => outcome.map_err(CallError::widen),
             };
-            (result, metadata.headers())
+            (result, metadata.headers().field())
         })
     }
 
     /// Rebuilds the options of the call. Fails if the stored selector cannot be parsed.
-    fn options(
-        &self,
-        timeout: Duration,
-        extra: &[(&str, &str)],
-    ) -> Result<Options, CallError<String>> {
-        // Under a `max_concurrent` limit, the call may wait long for admission. `STORED_HEADER`
-        // then carries the timeout, which the server restarts when it admits the call. That uses
-        // up one extension, so one is added. An empty value only marks the call as stored.
+    fn options(&self, timeout: Duration) -> Result<Options, CallError<String>> {
+        // Under a `max_concurrent` limit, the call may wait long for admission, so the server
+        // restarts the timeout when it admits the call. That uses up one extension, so one is added.
         let may_wait = !self.max_concurrent.is_unlimited();
-        let restart_timeout_ms =
-            if may_wait { timeout.as_millis().to_string() } else { String::new() };
         let extensions = self.extensions.saturating_add(u32::from(may_wait));
         let mut options = Options::default().timeout(timeout).max_extensions(extensions).no_wait();
 
         self.headers().for_each(|(key, value)| options.set_header(key, value));
-        for (key, value) in extra.iter().chain([&(STORED_HEADER, restart_timeout_ms.as_str())]) {
-            options.extra().headers.headers.insert_optional(key, value);
-        }
+        options.set_field(&Stored { restarted_timeout: may_wait.then_some(timeout) });
         options.continue_trace();
 
         options = self.routing.apply(options);

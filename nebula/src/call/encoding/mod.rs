@@ -23,15 +23,14 @@ use nebula_codec::vectored::VectoredBody;
 use nebula_util::probing;
 
 use self::encoded_args::Arguments;
+use crate::contract::fields::{Encoding, Reflection};
 use crate::contract::info::MethodInfo;
 use crate::contract::payload::args::omit_trailing_args;
-use crate::contract::payload::codec::{CBOR, CallCodec};
+use crate::contract::payload::codec::CallCodec;
 use crate::contract::payload::dropped_fields::rejection;
-use crate::contract::payload::reflection::Reflection;
 use crate::contract::payload::reply_samples;
 use crate::contract::payload::types::TypesKey;
 use crate::contract::payload::values::CallPayload;
-use crate::contract::wire_keys::{CODEC_HEADER, REFLECT_HEADER};
 
 /// The encoding and wire key with which a node accepts calls of a method.
 ///
@@ -137,18 +136,16 @@ impl NegotiatedEncoding {
         }
     }
 
-    /// Returns the call's headers plus the headers that describe its body. Fails if they would
-    /// exceed the header limits.
+    /// Returns the call's headers plus the field that describes its body.
     #[inline]
-    pub(crate) fn add_headers(self, headers: &Headers) -> Result<Headers, String> {
-        let (key, value) = match self {
-            Self::FieldNames(_) => (CODEC_HEADER, CBOR),
-            Self::Samples(_) => (REFLECT_HEADER, Reflection::ReplySamples.header_value()),
-            _ => return Ok(headers.clone()),
-        };
+    pub(crate) fn add_fields(self, headers: &Headers) -> Headers {
         let mut headers = headers.clone();
-        headers.insert(key, value).map_err(|full| full.to_string())?;
-        Ok(headers)
+        match self {
+            Self::FieldNames(_) => headers.set_field(&Encoding::Cbor),
+            Self::Samples(_) => headers.set_field(&Reflection::ReplySamples),
+            _ => return headers,
+        };
+        headers
     }
 
     /// Returns the encoding to try next after the node rejected this encoding before anything ran.

@@ -14,10 +14,10 @@ use nebula_codec::wire::decode;
 use nebula_util::sync::Mutex;
 use tokio::time::{Instant, timeout_at};
 
+use crate::contract::fields::Reflection;
 use crate::contract::info::MethodInfo;
 use crate::contract::info::description::{MethodDescription, ServiceDescription};
 use crate::contract::info::method::SignatureKey;
-use crate::contract::payload::reflection::Reflection;
 
 /// How long a failing call waits for the description.
 const MAX_WAIT: Duration = Duration::from_millis(250);
@@ -102,8 +102,7 @@ async fn describe(
     theirs: SignatureKey,
     deadline: Instant,
 ) -> Option<MethodDescription> {
-    let request =
-        Reflection::Description.request(ours.wire_id(), *theirs.as_bytes(), deadline).ok()?;
+    let request = Reflection::Description.request(ours.wire_id(), *theirs.as_bytes(), deadline);
     let body = timeout_at(deadline, mesh.call_to(node, request)).await.ok()?.result.ok()?;
     let service: ServiceDescription = decode(&body, Format::Cbor).ok()?;
     service.methods.into_iter().find(|method| method.name == ours.method_name())

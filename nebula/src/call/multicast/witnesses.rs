@@ -4,7 +4,7 @@
 //! An `all` call need not reach an absent provider that will reload anyway, so it does not count
 //! that provider as missing. But the caller's view may be stale. It therefore sends a digest of the
 //! providers that it considers active, and each target acts as a *witness*: if it knows of others,
-//! it lists them in a reply header, which makes the result incomplete.
+//! it lists them in its reply, which makes the result incomplete.
 
 use std::sync::Arc;
 
@@ -12,17 +12,15 @@ use macula::rpc::Headers;
 
 use super::targets::Targets;
 use crate::call::reply::Replies;
-use crate::contract::wire_keys::PROVIDERS_HEADER;
+use crate::contract::fields::ProviderDigest;
 
 impl Targets {
     /// Adds the digest to the request headers, and removes the providers that need no call from the
-    /// coverage. Does nothing if no target can be a witness, or the header does not fit.
+    /// coverage. Does nothing if no target can be a witness.
     pub(super) fn call_witnesses(&mut self, headers: &mut Headers) {
         let Some(roster) = self.roster.as_ref().map(|roster| &roster.nodes) else { return };
         let Some(witnessed) = &roster.witnessed else { return };
-        if !headers.insert_optional(PROVIDERS_HEADER, &witnessed.active.digest) {
-            return;
-        }
+        headers.set_field(&ProviderDigest(witnessed.active.digest));
 
         let excused = roster.missing.len() - witnessed.missing.len();
         self.coverage.total = (self.coverage.total - excused).max(roster.replicas);
@@ -34,7 +32,8 @@ impl Targets {
         let witnessed = self.roster.as_ref().and_then(|roster| roster.nodes.witnessed.as_ref());
         let Some(witnessed) = witnessed else { return };
 
-        let lists = replies.reply_headers.values(PROVIDERS_HEADER);
+        // A malformed list counts like one that is too long.
+        let lists = replies.reply_headers.fields().map(Result::unwrap_or_default);
         let overlooked = Vec::from_iter(witnessed.overlooked(lists));
         if overlooked.is_empty() {
             return;

@@ -1,8 +1,7 @@
 //! Builds the request headers of a call, and detects deadlocks between actors.
 //!
 //! An actor handles one call at a time, so a call back to an actor that is waiting for the caller
-//! would never run. Calls therefore carry a *call chain* in `TURNS_HEADER`: the comma-separated
-//! hashes of the actors that are waiting for them, most recent first.
+//! would never run. Calls therefore carry a *call chain*, the [`WaitingActors`].
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
@@ -13,15 +12,11 @@ use crate::contract::context::trace;
 use crate::contract::context::trace::TraceContext;
 use crate::contract::context::trace::spans::HAS_OTEL;
 use crate::contract::context::with_current_call;
+use crate::contract::fields::WaitingActors;
 use crate::contract::info::sticky_key::StickyKey;
 use crate::contract::status::Status;
-use crate::contract::wire_keys::{KEY_HEADER, TURNS_HEADER};
+use crate::contract::wire_keys::KEY_HEADER;
 use crate::serve::plugin::Refusal;
-
-/// The maximum number of actors tracked in a call chain. The most recent are kept.
-const MAX_CALL_CHAIN: usize = 8;
-/// The length of an `actor_hash`.
-const ACTOR_HASH_LEN: usize = 16;
 
 /// The headers that were set on a call or on a client.
 #[derive(Clone, Debug, Default)]
@@ -63,12 +58,16 @@ pub(crate) fn merge(
     listed_keys: &[String],
 ) -> (Headers, Option<String>) {
     let mut error = client.and_then(CallHeaders::error).or_else(|| call?.error());
-    let mut merged = client.map(|client| client.headers.clone()).unwrap_or_default();
-    match call {
-        Some(call) if merged.is_empty() => merged = call.headers.clone(),
-        call => {
-            for (key, value) in call.into_iter().flat_map(|call| call.headers.iter()) {
-                if let Err(header_error) = merged.insert(key, value) {
+
+    // The merge starts from the call's headers, because only those can have fields.
+    let mut merged = call.map(|call| call.headers.clone()).unwrap_or_default();
+    match client {
+        Some(client) if merged.is_blank() => merged = client.headers.clone(),
+        client => {
+            for (key, value) in client.into_iter().flat_map(|client| client.headers.iter()) {
+                if merged.get(key).is_none()
+                    && let Err(header_error) = merged.insert(key, value)
+                {
                     error.get_or_insert_with(|| header_error.to_string());
                 }
             }
@@ -89,7 +88,7 @@ pub(crate) fn merge(
     }
 
     let span = call.and_then(|call| call.span);
-    if !inherited.is_empty() || span.is_some() {
+    if !inherited.is_blank() || span.is_some() {
         merged = trace::propagate(merged, inherited, span);
     }
     if HAS_OTEL && let Some(call) = call {
@@ -110,14 +109,14 @@ pub(crate) fn add_missing(headers: &mut Headers, optional: &Headers) {
 /// Whether an actor is waiting for the code that runs on this thread.
 pub(crate) fn is_actor_waiting() -> bool {
     let is_waiting = with_current_call(|current, inherited| {
-        current.is_some_and(|service| service.is_keyed()) || inherited.get(TURNS_HEADER).is_some()
+        current.is_some_and(|service| service.is_keyed()) || inherited.has_field::<WaitingActors>()
     });
     is_waiting == Some(true)
 }
 
 /// How a call chain names an actor.
-pub(crate) fn actor_hash(service: &str, key: &str) -> String {
-    format!("{:016x}", StickyKey::of(&(service, key)).as_u64())
+pub(crate) fn actor_hash(service: &str, key: &str) -> u64 {
+    StickyKey::of(&(service, key)).as_u64()
 }
 
 /// Adds the call chain to the headers: the calling handler's actor, and the actors that are waiting
@@ -130,11 +129,8 @@ pub(crate) fn propagate_call_chain(headers: &mut Headers, service: &str) -> Resu
     let chain = with_current_call(|current, inherited| {
         let key = current.filter(|current| current.is_keyed()).zip(inherited.get(KEY_HEADER));
         let current = key.map(|(current, key)| actor_hash(current.service_name(), key));
-        let waiting_actors =
-            inherited.get(TURNS_HEADER).into_iter().flat_map(|actors| actors.split(','));
-        let waiting_actors =
-            waiting_actors.filter(|actor| actor.len() == ACTOR_HASH_LEN).map(str::to_owned);
-        current.into_iter().chain(waiting_actors).take(MAX_CALL_CHAIN).collect::<Vec<_>>()
+        let WaitingActors(waiting) = inherited.field().unwrap_or_default();
+        current.into_iter().chain(waiting).take(WaitingActors::MAX).collect::<Vec<_>>()
     });
     let Some(chain) = chain.filter(|chain| !chain.is_empty()) else { return Ok(()) };
 
@@ -147,6 +143,6 @@ pub(crate) fn propagate_call_chain(headers: &mut Headers, service: &str) -> Resu
         )));
     }
 
-    headers.insert_optional(TURNS_HEADER, &chain.join(","));
+    headers.set_field(&WaitingActors(chain));
     Ok(())
 }

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use crate::call::options::target::{FixedTarget, ToNode};
 use macula::rpc::admission::Priority;
-use macula::rpc::{Headers, MAX_EXTENSIONS};
+use macula::rpc::{Field, Headers, MAX_EXTENSIONS};
 
 use crate::call::options::headers::CallHeaders;
 use crate::call::options::replicas::FailoverPredicate;
@@ -322,6 +322,11 @@ impl Options {
         if key == KEY_HEADER {
             self.extra().policy = Some(Policy::Pinned(StickyKey::of(value)));
         }
+    }
+
+    /// Sets a field of the request. Only the options of a call may have one, not those of a client.
+    pub(crate) fn set_field(&mut self, field: &impl Field) {
+        self.extra().headers.headers.set_field(field);
     }
 
     /// Sets the actor key: `headers` holds only the key header, and `hash` is the key's hash.

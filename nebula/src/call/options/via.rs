@@ -5,7 +5,7 @@
 //! calls inherit it. Bridges deny a call to a cluster on that list.
 //!
 //! A handler may legitimately answer its caller with a cast, which goes back to a listed cluster.
-//! So a cast starts a new list, and records that *restart* in the `nebula-casts` header, as a hash
+//! So a cast starts a new list, and records that *restart* in [`CastRestarts`], as a hash
 //! of its method. A chain of casts may restart only a few times for each method. After that it
 //! keeps its list, and bridges deny the loop.
 
@@ -14,7 +14,8 @@
 use macula::rpc::Headers;
 use nebula_util::fnv;
 
-use crate::contract::wire_keys::{CASTS_HEADER, VIA_HEADER};
+use crate::contract::fields::CastRestarts;
+use crate::contract::wire_keys::VIA_HEADER;
 
 /// Enough for a request, its reply and an acknowledgement through one method. Each further restart
 /// multiplies the work of a loop that fans out.
@@ -22,24 +23,23 @@ const MAX_RESTARTS_PER_METHOD: usize = 2;
 
 /// Starts a new list of visited clusters for a cast to this method, unless the cast is in a loop.
 pub(crate) fn restart_for_cast(headers: &mut Headers, service: &str, method: &str) {
-    let Some(via) = headers.get(VIA_HEADER).map(str::to_owned) else { return };
-
-    // A loop calls one method under the names of several clusters.
-    let service = service.split_once('@').map_or(service, |(service, _cluster)| service);
-    let entry = format!("{:08x}", fnv::method_id(service, method) as u32);
-    let mut restarts =
-        Vec::from_iter(headers.get(CASTS_HEADER).iter().flat_map(|all| all.split(',')));
-    if restarts.iter().filter(|restart| **restart == entry).count() >= MAX_RESTARTS_PER_METHOD {
+    if headers.get(VIA_HEADER).is_none() {
         return;
     }
 
-    restarts.push(&entry);
-    let restarts = restarts.join(",");
-    headers.remove(VIA_HEADER);
-    // If the record does not fit, the list is restored: an unrecorded restart could repeat forever.
-    if !headers.insert_optional(CASTS_HEADER, &restarts) {
-        headers.insert_optional(VIA_HEADER, &via);
+    // A loop calls one method under the names of several clusters.
+    let service = service.split_once('@').map_or(service, |(service, _cluster)| service);
+    let entry = fnv::method_id(service, method) as u32;
+    let CastRestarts(mut restarts) = headers.field().unwrap_or_default();
+    let repeats = restarts.iter().filter(|restart| **restart == entry).count();
+    // A full record keeps the list too, because an unrecorded restart could repeat forever.
+    if repeats >= MAX_RESTARTS_PER_METHOD || restarts.len() >= CastRestarts::MAX {
+        return;
     }
+
+    restarts.push(entry);
+    headers.set_field(&CastRestarts(restarts));
+    headers.remove(VIA_HEADER);
 }
 
 #[cfg(test)]
@@ -63,7 +63,7 @@ mod tests {
     }
 
     #[test]
-    fn chain_of_distinct_methods_keeps_its_list_once_the_header_is_full() {
+    fn chain_of_distinct_methods_keeps_its_list_once_the_record_is_full() {
         let mut headers = Headers::new();
         let chain =
             (0..1000).take_while(|step| restarts(&mut headers, ("Saga", &step.to_string())));
@@ -74,6 +74,6 @@ mod tests {
     fn cast_that_has_crossed_no_bridge_gets_no_header() {
         let mut headers = Headers::new();
         restart_for_cast(&mut headers, "Pages", "purge");
-        assert!(headers.is_empty());
+        assert!(headers.is_blank());
     }
 }

@@ -5,7 +5,7 @@ use std::pin::pin;
 use macula::rpc::CallControl;
 use tokio::time::{Instant, timeout_at};
 
-use crate::contract::context::cast_terms::CastTerms;
+use crate::contract::fields::CastTerms;
 
 /// Awaits `event`, and extends the deadline of a cast meanwhile. Returns `None` once the sender
 /// allows no further extension.

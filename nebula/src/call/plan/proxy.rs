@@ -24,7 +24,7 @@ use crate::call::plan::calling_node::CallingNode;
 use crate::call::plan::no_candidates::NoCandidates;
 use crate::call::quorum::fanout::FanoutKind;
 use crate::call::reply::{Coverage, NodeRef};
-use crate::contract::info::hints::CallHints;
+use crate::contract::fields::CallHints;
 
 /// What a proxy does for the calls of a method.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -159,8 +159,8 @@ pub(crate) trait ProxyRoute: Debug + Send + Sync {
         false
     }
 
-    /// Adds the headers that the request needs, before the optional ones.
-    fn add_headers(
+    /// Adds the fields that the proxy needs.
+    fn add_fields(
         &self,
         _: &CallPlan,
         _: NegotiatedEncoding,

@@ -18,9 +18,9 @@ use crate::call::error::candidate_report::CandidateReport;
 use crate::call::options::headers;
 use crate::call::plan::spec::CallSpec;
 use crate::contract::context::{Context, OuterCall, current_service};
+use crate::contract::fields::InheritedDeadline;
 use crate::contract::info::is_internal_service;
 use crate::contract::info::limits::TIMEOUT_MAX;
-use crate::contract::wire_keys::INHERITED_DEADLINE_HEADER;
 
 /// The margin is this fraction of the handler's remaining time, up to the maximum.
 const MARGIN_DIVISOR: u32 = 10;
@@ -60,7 +60,7 @@ impl CallStart {
             None => limits.budget(started, inherited_deadline),
             Some(overridden) => overridden.budget(started, inherited_deadline),
         };
-        // Whether the timeout came from `inherited_timeout`. A header tells the callee so.
+        // Whether the timeout came from `inherited_timeout`. A field tells the callee so.
         let inherits_deadline = timeout.is_some() && options.timeout.is_none();
 
         let is_cancelled = inherited.as_ref().is_some_and(|outer| outer.cancelled)
@@ -71,14 +71,14 @@ impl CallStart {
         };
 
         // Fast path: there are no headers to merge, and nothing rejects the call.
-        let is_plain = client_state.options.is_plain() && options.is_plain() && trace.is_empty();
+        let is_plain = client_state.options.is_plain() && options.is_plain() && trace.is_blank();
         if is_plain && !inherits_deadline && !is_cancelled && time_budget.deadline() > started {
             return (Self { started, time_budget, headers: trace }, Ok(()));
         }
 
         let (mut headers, header_check) = merge_headers(spec, &trace);
         if inherits_deadline {
-            headers.insert_optional(INHERITED_DEADLINE_HEADER, "1");
+            headers.set_field(&InheritedDeadline);
         }
 
         let precheck = if is_cancelled {
@@ -122,7 +122,7 @@ fn merge_headers(spec: &CallSpec<'_>, trace: &Headers) -> (Headers, Result<(), C
 
     // A nested call back to an actor that is waiting for it would deadlock, so the call chain is
     // checked for a cycle. A cast cannot deadlock, because its sender does not wait for the actor.
-    let is_nested = !trace.is_empty() && !spec.is_cast;
+    let is_nested = !trace.is_blank() && !spec.is_cast;
     let cycle = is_nested
         .then(|| headers::propagate_call_chain(&mut headers, spec.method.names().0).err())
         .flatten();

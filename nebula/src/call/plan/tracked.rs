@@ -14,11 +14,10 @@ use tokio::time::Instant;
 
 use crate::call::plan::calling_node::CallingNode;
 use crate::call::reply::NodeRef;
-use crate::call::routing::health::{Cause, HealthChange, LoadReport, Ticket};
+use crate::call::routing::health::{Cause, HealthChange, Ticket};
 use crate::call::routing::outcome::Outcome;
 use crate::call::routing::router::Router;
-use crate::contract::payload::load_report;
-use crate::contract::wire_keys::LOAD_HEADER;
+use crate::contract::fields::LoadReport;
 use crate::serve::failure::Failure;
 use crate::serve::plugin::Refusal;
 
@@ -140,11 +139,10 @@ pub(crate) fn take_load_report(
     now: Instant,
     is_late: bool,
 ) {
-    let report = headers.get(LOAD_HEADER).and_then(load_report::read);
-    let report = report
-        .map(|(calls, is_congested)| LoadReport { calls, is_congested: is_congested || is_late });
-    router.set_report(node, now, report);
-    headers.remove(LOAD_HEADER);
+    if let Some(mut report) = headers.take_field::<LoadReport>() {
+        report.is_congested |= is_late;
+        router.set_report(node, now, report);
+    }
 }
 
 /// Classifies the failure of a local attempt or of a stream.

@@ -11,7 +11,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use macula::identity::NodeId;
-use macula::rpc::Headers;
+use macula::rpc::{Field, Headers, MalformedField};
 use nebula_util::discard::Discard as _;
 
 use self::late::{LateResults, ReplyDecoder};
@@ -112,18 +112,19 @@ pub(crate) struct ReplyHeadersByNode(Vec<(NodeId, Headers)>);
 
 impl ReplyHeadersByNode {
     pub(crate) fn put(&mut self, node: NodeId, headers: Headers) {
-        if !headers.is_empty() {
+        if !headers.is_blank() {
             self.0.push((node, headers));
         }
     }
 
     pub(crate) fn get(&self, node: NodeId) -> Option<&Headers> {
-        self.0.iter().find(|(id, _)| *id == node).map(|(_, headers)| headers)
+        let (_, headers) = self.0.iter().find(|(id, _)| *id == node)?;
+        (!headers.is_empty()).then_some(headers)
     }
 
-    /// The value of this header from each node that has sent it.
-    pub(crate) fn values(&self, key: &str) -> impl Iterator<Item = &str> {
-        self.0.iter().filter_map(move |(_, headers)| headers.get(key))
+    /// The value of this field from each node that has sent it.
+    pub(crate) fn fields<F: Field>(&self) -> impl Iterator<Item = Result<F, MalformedField>> {
+        self.0.iter().filter_map(|(_, headers)| headers.checked_field().transpose())
     }
 }
 

@@ -22,10 +22,11 @@ use tokio::time::Instant;
 use super::batching::CallBatcher;
 use super::candidate::{Candidate, Providers};
 use super::failover::RetryBudget;
-use super::health::{HealthChange, HealthTable, InstanceStatus, LoadReport, Ticket};
+use super::health::{HealthChange, HealthTable, InstanceStatus, Ticket};
 use super::outcome::Outcome;
 use super::pauses::PauseDetector;
 use super::random::CallRandomSource;
+use crate::contract::fields::LoadReport;
 use crate::contract::info::is_internal_service;
 use crate::contract::info::policy::Policy;
 
@@ -237,8 +238,7 @@ impl Router {
     }
 
     /// Stores the load report that an attempt asked for, before the attempt [ends](Self::end).
-    /// `None` means that the reply had no report.
-    pub(crate) fn set_report(&self, node: &NodeId, now: Instant, report: Option<LoadReport>) {
+    pub(crate) fn set_report(&self, node: &NodeId, now: Instant, report: LoadReport) {
         self.service.health.lock().instance(node).method(self.method).set_report(now, report);
     }
 

@@ -19,10 +19,11 @@ use tokio::time::Instant;
 
 use super::candidate::{Candidate, Health, Providers};
 use super::failover::{RetryDecision, RetryInfo};
-use super::health::{HealthChange, LoadReport, Ticket};
+use super::health::{HealthChange, Ticket};
 use super::outcome::Outcome::{self, *};
 use super::route::Route;
 use super::router::{Router, Routers};
+use crate::contract::fields::LoadReport;
 use crate::contract::info::policy::Policy;
 
 const MS: Duration = Duration::from_millis(1);
@@ -322,14 +323,13 @@ fn load_is_own_calls_plus_the_last_report_until_it_expires() {
     let ticket = caller.begin(0);
     assert!(ticket.requests_load && !caller.begin(0).requests_load);
     let report = LoadReport { calls: 12, is_congested: false };
-    caller.router.set_report(&caller.id(0), caller.now, Some(report));
+    caller.router.set_report(&caller.id(0), caller.now, report);
     caller.end(0, ticket, Succeeded);
-    caller.router.set_report(&caller.id(1), caller.now, None);
     let loads =
         |caller: &Caller| Vec::from_iter(caller.assessed().iter().map(|candidate| candidate.load));
-    assert_eq!(loads(&caller), [11, 300], "without a report, the load of the node counts");
+    assert_eq!(loads(&caller), [11, 0], "the load of the whole node does not count");
     caller.now += 2 * SECOND;
-    assert_eq!(loads(&caller), [1, 300]);
+    assert_eq!(loads(&caller), [1, 0]);
 }
 
 #[test]

@@ -1,10 +1,11 @@
-//! Rarely used parts of a [`Context`](super::Context): its span, values attached by plugins, and
-//! reply headers.
+//! Rarely used parts of a [`Context`](super::Context): its span, values attached by plugins, reply
+//! headers, and the signal that its service closes.
 
 use std::any::Any;
 use std::sync::Arc;
 
-use macula::rpc::{CallControl, Headers};
+use macula::rpc::{CallControl, Field, Headers};
+use tokio_util::sync::CancellationToken;
 
 use super::{Context, with_call_state};
 use crate::contract::context::errors::ReplyHeaderError;
@@ -30,7 +31,49 @@ impl ContextExtras {
     }
 }
 
+/// The extension of a call with streams that [`Context::closing`] waits for.
+struct ClosingSignal(CancellationToken);
+
 impl Context {
+    /// Resolves when a stream should end, because its service no longer accepts calls or retires a
+    /// plugin. That includes a shutdown, a drain, a pause and a failed readiness check.
+    ///
+    /// Let an endless stream end then, so that its caller reopens it, usually on another node.
+    /// Otherwise it delays a shutdown for the grace period, is aborted, and fails the shutdown. A
+    /// finite stream should not use this, because its caller would take the early end for the
+    /// complete stream. In a method without streams, this never resolves.
+    ///
+    /// ```
+    /// use nebula::prelude::*;
+    /// use nebula::stream::{self, StreamExt};
+    ///
+    /// #[service(global)]
+    /// trait Prices {
+    ///     #[api]
+    ///     async fn watch(&self, cx: &Context) -> impl Stream<Item = u32>;
+    /// }
+    ///
+    /// struct Ticker;
+    ///
+    /// impl Prices for Ticker {
+    ///     async fn watch(&self, cx: &Context) -> impl Stream<Item = u32> {
+    ///         stream::iter(0..).take_until(cx.closing())
+    ///     }
+    /// }
+    /// ```
+    ///
+    /// This method is cancel safe.
+    pub async fn closing(&self) {
+        match self.unrecorded_extension::<ClosingSignal>() {
+            Some(signal) => signal.0.cancelled().await,
+            None => std::future::pending().await,
+        }
+    }
+
+    pub(crate) fn set_closing_signal(&mut self, signal: CancellationToken) {
+        self.insert_extension(ClosingSignal(signal));
+    }
+
     /// Adds a header to the reply, even if the method returns an application error. Replaces an
     /// earlier value of the same key. Callers read it with [`Call::reply`](crate::Call::reply), or
     /// for each node with [`Replies::headers`](crate::call::Replies::headers). The limits are those of
@@ -55,10 +98,7 @@ impl Context {
         key: impl AsRef<str>,
         value: impl AsRef<str>,
     ) -> Result<(), ReplyHeaderError> {
-        let control = self
-            .shared_control()
-            .filter(|_| !self.is_detached_clone)
-            .ok_or(ReplyHeaderError::Elsewhere)?;
+        let control = self.reply_control()?;
         let key = key.as_ref();
         let value = value.as_ref();
         let is_set = if self.is_preemptible {
@@ -67,6 +107,21 @@ impl Context {
             control.reply_header(key, value)?
         };
         if is_set { Ok(()) } else { Err(ReplyHeaderError::Over) }
+    }
+
+    /// Like [`reply_header`](Self::reply_header), for a field.
+    pub(crate) fn reply_field(&self, field: &impl Field) -> Result<(), ReplyHeaderError> {
+        let control = self.reply_control()?;
+        let is_set = if self.is_preemptible {
+            control.reply_field_of_body(field)
+        } else {
+            control.reply_field(field)
+        };
+        if is_set { Ok(()) } else { Err(ReplyHeaderError::Over) }
+    }
+
+    fn reply_control(&self) -> Result<&CallControl, ReplyHeaderError> {
+        self.shared_control().filter(|_| !self.is_detached_clone).ok_or(ReplyHeaderError::Elsewhere)
     }
 
     /// The reply headers that the method and the plugins have [added](Self::reply_header) so far.

@@ -1,4 +1,5 @@
-//! Records which headers a call has read or forwarded, and whether it has looked at its caller.
+//! Records which headers a call has read or forwarded, and whether it has looked at its caller or
+//! its job.
 //!
 //! The reply cache (`plugins/cache.rs`) needs this to know which calls may share a reply.
 //! It attaches a `HeaderReads` to each cacheable call, which then passes through hooks, the cache
@@ -15,6 +16,7 @@ use std::sync::Arc;
 use nebula_util::sync::Mutex;
 
 use super::{Caller, with_call_state};
+use crate::contract::fields::JobAttempt;
 
 /// With more keys than this, a reply counts as depending on all headers.
 const MAX_KEYS: usize = 32;
@@ -27,6 +29,8 @@ pub(crate) struct HeaderSet {
     is_all: bool,
     /// Whether they also depend on the calling node.
     pub(crate) has_caller: bool,
+    /// Whether they also depend on the background job.
+    pub(crate) has_job: bool,
 }
 
 impl HeaderSet {
@@ -45,6 +49,7 @@ impl HeaderSet {
     pub(crate) fn extend(&mut self, other: &Self) {
         self.is_all |= other.is_all;
         self.has_caller |= other.has_caller;
+        self.has_job |= other.has_job;
         other.keys.iter().for_each(|key| self.insert(key));
     }
 
@@ -123,6 +128,14 @@ impl super::Context {
     /// The call's headers, without making the reply depend on them.
     pub(crate) fn unrecorded_headers(&self) -> &macula::rpc::Headers {
         &self.headers
+    }
+
+    /// The background job for which the call is made, on which the reply then depends.
+    pub(crate) fn job_attempt(&self) -> Option<JobAttempt> {
+        if let Some(reads) = self.unrecorded_extension::<HeaderReads>() {
+            reads.record(|set| set.has_job = true);
+        }
+        self.headers.field()
     }
 
     /// The calling node, without making the reply depend on it.

@@ -9,7 +9,6 @@
 //! deadline and a cancellation token. Most handlers need neither: when the caller drops the call,
 //! the handler's future is dropped.
 
-pub(crate) mod cast_terms;
 pub(crate) mod errors;
 mod extras;
 pub(crate) mod header_reads;
@@ -22,7 +21,7 @@ use std::time::Duration;
 
 use macula::identity::NodeId;
 use macula::rpc::admission::Priority;
-use macula::rpc::{CallControl, DeadlineBudget, Headers, NotExtended};
+use macula::rpc::{CallControl, DeadlineBudget, Field, Headers, NotExtended};
 use nebula_util::discard::Discard as _;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -33,8 +32,8 @@ pub(crate) use self::scope::{
     HandlerScope, OuterCall, current_service, outlive_caller, with_current_call,
 };
 use self::trace::TraceContext;
+use crate::contract::fields::InheritedDeadline;
 use crate::contract::info::limits::{CallTimeLimits, EXTENSIONS_DEFAULT, TIMEOUT_DEFAULT};
-use crate::contract::wire_keys::INHERITED_DEADLINE_HEADER;
 use extras::ContextExtras;
 pub(crate) use extras::ReplyHeadersGuard;
 
@@ -135,9 +134,9 @@ impl Context {
         self.unrecorded_extension()
     }
 
-    /// Hides a header of the protocol from the handler. Returns whether it was present.
-    pub(crate) fn remove_header(&mut self, key: &str) -> bool {
-        self.headers.remove(key)
+    /// Removes a field of the request, and returns it.
+    pub(crate) fn take_field<F: Field>(&mut self) -> Option<F> {
+        self.headers.take_field()
     }
 
     /// Stores a value, and replaces an earlier one of the same type.
@@ -207,7 +206,10 @@ impl Context {
     /// The part of `more` that an inherited deadline already covers. `None` if the call has not
     /// inherited its deadline, or has less time left than both `more` and the default timeout.
     fn extension_in_advance(&self, more: Duration) -> Option<Duration> {
-        self.headers.get(INHERITED_DEADLINE_HEADER)?;
+        if !self.headers.has_field::<InheritedDeadline>() {
+            return None;
+        }
+
         let remaining = self.remaining();
         let granted = Duration::from_micros(more.min(remaining).as_micros() as u64);
         (remaining >= more.min(TIMEOUT_DEFAULT)).then_some(granted)

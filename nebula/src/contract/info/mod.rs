@@ -11,7 +11,6 @@ pub(crate) mod argument_docs;
 pub(crate) mod bridges;
 pub(crate) mod by_name;
 pub(crate) mod description;
-pub(crate) mod hints;
 pub(crate) mod limits;
 pub(crate) mod method;
 pub(crate) mod policy;

@@ -1,17 +1,15 @@
 //! The encodings of the arguments and the reply of a call.
 //!
-//! Protocol: a body without the header `nebula-codec` is encoded in postcard. The header has one of
-//! these values:
+//! Protocol: a body is encoded in postcard, unless its [`Encoding`] says otherwise:
 //!
-//! - `json`: the arguments are a JSON array, or an object keyed by argument name. The reply is a
+//! - JSON: the arguments are a JSON array, or an object keyed by argument name. The reply is a
 //!   JSON object: `{"Ok": value}`, or `{"Err": error}` for an application error.
-//! - `cbor`: the body is self-describing (see [`values`](nebula_codec)). The arguments are a map.
+//! - CBOR: the body is self-describing (see [`values`](nebula_codec)). The arguments are a map.
 //!
-//! A JSON call whose caller reads a stream has the header `nebula-stream`. With the header
-//! `nebula-errors: public`, an application error that has a [status](crate::Status) is replaced by
-//! its public part: `{"Err": {"nebula.status": status}}`.
+//! With [`PublicErrors`], an application error that has a [status](crate::Status) is replaced by its
+//! public part: `{"Err": {"nebula.status": status}}`.
 //!
-//! A reply uses the same encoding as its request, unless its own header specifies a different one.
+//! A reply uses the same encoding as its request, unless it has an [`Encoding`] of its own.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
@@ -24,25 +22,18 @@ use nebula_codec::vectored::{VectoredBody, encode_vectored};
 use nebula_codec::wire::Unencodable;
 use nebula_codec::{Format, shared_body};
 use nebula_util::panics::catch_panic;
-use nebula_util::text::Safe;
 
+use crate::contract::fields::{Encoding, PublicErrors};
 use crate::contract::payload::types::TypesKey;
 use crate::contract::payload::values::{CallPayload, TypedPayload};
-use crate::contract::wire_keys::{CODEC_HEADER, ERRORS_HEADER};
 
-/// The value of [`ERRORS_HEADER`].
-#[cfg(feature = "json")]
-pub(crate) const PUBLIC: &str = "public";
 /// The only key of a JSON application error that represents a status.
 #[cfg(feature = "json")]
 pub(crate) const STATUS_KEY: &str = "nebula.status";
-/// The header value for JSON.
-pub(crate) const JSON: &str = "json";
-/// The header value for CBOR.
-pub(crate) const CBOR: &str = "cbor";
-
-/// The maximum length, in bytes, of an unknown encoding name in an error.
-const MAX_QUOTED_NAME_BYTES: usize = 64;
+/// Why a node rejects JSON arguments. Gateways match on the start of this message.
+#[cfg(not(feature = "json"))]
+const NO_JSON_MESSAGE: &str = "they are JSON, and the program of this node is built without the \
+                               feature `json` of nebula: add it there";
 
 /// The encoding of a call.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
@@ -61,32 +52,26 @@ pub enum CallCodec {
 }
 
 impl CallCodec {
-    /// Returns the encoding specified in the headers.
+    /// Returns the encoding of a request, and removes its fields, so that the handler's own calls
+    /// have nothing to merge.
     ///
     /// # Errors
     ///
     /// This node does not support the encoding. The method has not run.
-    pub(crate) fn from_headers(headers: &Headers) -> Result<Self, HandlerError> {
-        match headers.get(CODEC_HEADER) {
-            None => Ok(Self::Postcard),
-            Some(CBOR) => Ok(Self::Cbor),
-            #[cfg(feature = "json")]
-            Some(JSON) if headers.get(ERRORS_HEADER) == Some(PUBLIC) => Ok(Self::PublicJson),
-            #[cfg(feature = "json")]
-            Some(JSON) => Ok(Self::Json),
-            Some(name) => Err(HandlerError::Malformed(unsupported_message(name))),
-        }
-    }
-
-    /// Returns the encoding specified in the headers, and removes the codec headers, which are not
-    /// meant for the handler.
+    #[inline]
     pub(crate) fn take_from(headers: &mut Headers) -> Result<Self, HandlerError> {
-        let codec = Self::from_headers(headers)?;
-        if codec != Self::Postcard {
-            headers.remove(CODEC_HEADER);
-            headers.remove(ERRORS_HEADER);
+        let Some(encoding) = headers.checked_field()? else { return Ok(Self::Postcard) };
+        headers.take_field::<Encoding>();
+
+        match (encoding, headers.take_field::<PublicErrors>()) {
+            (Encoding::Cbor, _) => Ok(Self::Cbor),
+            #[cfg(feature = "json")]
+            (Encoding::Json, Some(PublicErrors)) => Ok(Self::PublicJson),
+            #[cfg(feature = "json")]
+            (Encoding::Json, None) => Ok(Self::Json),
+            #[cfg(not(feature = "json"))]
+            (Encoding::Json, _) => Err(HandlerError::Malformed(NO_JSON_MESSAGE.to_owned())),
         }
-        Ok(codec)
     }
 
     /// Decodes the arguments into `values`.
@@ -180,41 +165,28 @@ impl CallCodec {
     }
 }
 
-/// Returns the error message for an unsupported encoding. Gateways match on the start of the
-/// message for JSON.
-fn unsupported_message(name: &str) -> String {
-    match name {
-        JSON => {
-            "they are JSON, and the program of this node is built without the feature `json` of \
-                 nebula: add it there"
-                .to_owned()
-        }
-        name => {
-            let name =
-                name.get(..name.floor_char_boundary(MAX_QUOTED_NAME_BYTES)).unwrap_or_default();
-            format!("they are in the form `{}`, which this node does not know", Safe(name))
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use macula::rpc::Field as _;
 
-    fn codec_named(name: &str) -> Result<CallCodec, HandlerError> {
-        let mut headers = Headers::new();
-        headers.insert(CODEC_HEADER, name).unwrap();
-        CallCodec::from_headers(&headers)
+    use super::*;
+    use crate::contract::fields::tests::forged;
+
+    fn codec_numbered(variant: u8) -> Result<CallCodec, HandlerError> {
+        CallCodec::take_from(&mut forged::<{ Encoding::TAG }>(variant))
     }
 
     #[test]
-    fn codec_is_chosen_by_its_header_and_rejected_when_unknown() {
-        assert_eq!(CallCodec::from_headers(&Headers::new()), Ok(CallCodec::Postcard));
+    fn codec_is_chosen_by_its_field_and_rejected_when_unknown() {
+        assert_eq!(CallCodec::take_from(&mut Headers::new()), Ok(CallCodec::Postcard));
+        assert_eq!(codec_numbered(0), Ok(CallCodec::Cbor));
         #[cfg(feature = "json")]
-        assert_eq!(codec_named("json"), Ok(CallCodec::Json));
-        let error = codec_named(&"x\u{7}".repeat(100)).unwrap_err();
+        assert_eq!(codec_numbered(1), Ok(CallCodec::Json));
+        #[cfg(not(feature = "json"))]
+        assert_eq!(codec_numbered(1), Err(HandlerError::Malformed(NO_JSON_MESSAGE.into())));
+
+        let error = codec_numbered(2).unwrap_err();
         let HandlerError::Malformed(text) = error else { panic!("{error:?}") };
-        assert!(text.starts_with("they are in the form `x\\u{7}") && text.len() < 700, "{text}");
-        assert!(unsupported_message("json").contains("without the feature `json`"));
+        assert!(text.starts_with("invalid field 16"), "{text}");
     }
 }

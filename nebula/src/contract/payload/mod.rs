@@ -7,7 +7,6 @@ pub(crate) mod error_codec;
 pub(crate) mod error_text;
 #[cfg(feature = "json")]
 pub(crate) mod json;
-pub(crate) mod load_report;
 pub(crate) mod method;
 pub(crate) mod reflection;
 pub(crate) mod reply_samples;

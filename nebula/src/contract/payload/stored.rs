@@ -1,8 +1,8 @@
-//! How a provider treats a [stored call](crate::call::StoredCall), which it recognizes by the header
-//! `nebula-stored`.
+//! How a provider treats a [stored call](crate::call::StoredCall), which it recognizes by the field
+//! [`Stored`].
 //!
 //! - The value of a successful call is not sent, so it cannot fail the call by being too large.
-//! - If the header holds a timeout in milliseconds, the provider restarts that timeout when it
+//! - If the field holds a timeout, the provider restarts that timeout when it
 //!   admits the call. This uses one extension of the deadline, which the caller adds for it.
 
 use std::time::Duration;
@@ -14,16 +14,18 @@ use tokio::time::Instant;
 
 use super::codec::CallCodec;
 use super::values::TypedPayload;
-use crate::contract::wire_keys::STORED_HEADER;
+use crate::contract::fields::Stored;
+use crate::contract::info::limits::TIMEOUT_MAX;
 
 /// `Ok(())` in CBOR.
 const SUCCESS: &[u8] = b"\xa1\x62Ok\xf6";
 
-/// Removes the header of a call that was just admitted, and restarts its timeout if the header asks
+/// Removes the field of a call that was just admitted, and restarts its timeout if the field asks
 /// for that. Returns whether the call is a stored call.
 pub(crate) fn admit(headers: &mut Headers, control: &CallControl) -> bool {
-    let Some(timeout) = headers.get(STORED_HEADER) else { return false };
-    if let Ok(timeout) = timeout.parse().map(Duration::from_millis) {
+    let is_stored = headers.has_field::<Stored>();
+    if let Some(Stored { restarted_timeout: Some(timeout) }) = headers.take_field() {
+        let timeout = timeout.min(TIMEOUT_MAX);
         let remaining = control.deadline().saturating_duration_since(Instant::now());
         // The caller has allowed one more extension for this restart. Extending by at least 1 µs
         // uses it up even if the call has not waited, so that it is not left to the handler.
@@ -32,7 +34,7 @@ pub(crate) fn admit(headers: &mut Headers, control: &CallControl) -> bool {
             .extend(timeout.saturating_sub(remaining).max(Duration::from_micros(1)))
             .discard("the call has less time");
     }
-    headers.remove(STORED_HEADER)
+    is_stored
 }
 
 /// Encodes the method's error, or only the fact that it succeeded.

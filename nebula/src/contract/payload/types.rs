@@ -53,11 +53,6 @@ impl TypesKey {
 /// The sentinel key for types that require the named encoding.
 pub(crate) const NO_KEY: [u8; 8] = [0; 8];
 
-/// Formats a key for [`READABLE_TYPES_HEADER`](crate::contract::wire_keys::READABLE_TYPES_HEADER).
-pub(crate) fn key_text(key: [u8; 8]) -> String {
-    format!("{:016x}", u64::from_be_bytes(key))
-}
-
 /// The cached result for each method.
 static TYPES_KEY_CACHE: RwLock<BTreeMap<TypeId, TypesKey>> = RwLock::new(BTreeMap::new());
 

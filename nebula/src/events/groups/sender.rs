@@ -17,17 +17,17 @@ use crate::call::error::CallError;
 use crate::call::error::attempt::Executed;
 use crate::call::plan::tracked::TrackedAttempt;
 use crate::call::routing::outcome::Outcome as AttemptOutcome;
+use crate::contract::fields::{ImportedAs, ImportedFrom, QueuedFor, RelayedFrom};
 use crate::contract::wire_keys::{
-    CLUSTER_HEADER, CONCURRENCY_METADATA, FROM_LEAVES_METADATA, IDEMPOTENT_METADATA, LEAF_HEADER,
-    ORIGIN_HEADER, QUEUED_HEADER, TRACEPARENT_HEADER,
+    CONCURRENCY_METADATA, FROM_LEAVES_METADATA, IDEMPOTENT_METADATA, TRACEPARENT_HEADER,
 };
 use crate::events::contract::{DENIED_RETRY_DELAY, EventWorkerClient, HandleReply};
-use crate::events::leaves::receive::leaf_header;
 use crate::events::outcomes::logic::ledger::{Loss, Outcome};
 use crate::events::outcomes::metrics::{count_loss, group_meter};
 use crate::events::publishing::logic::subscribing_nodes::{EVENT_SERVICE_PREFIX, group_service};
 use crate::events::topic::Topic;
 use crate::events::topic::logic::outbox::WorkerGroup;
+use crate::events::wire::leaf_protocol::LeafOrigin;
 use crate::node::Node;
 use crate::observe::meter::WorkMeter;
 use crate::serve::discovery::ServiceInstance;
@@ -317,19 +317,20 @@ async fn dispatch(
 ) -> (GroupJob, WorkerId, WorkerReply) {
     let mut call =
         client.handle(job.event.body()).to(worker.node).no_wait().timeout(HANDLER_TIMEOUT);
+
+    let options = &mut call.spec.options;
     if let Some(cluster) = job.event.cluster() {
-        call = call.header(CLUSTER_HEADER, cluster);
+        options.set_field(&ImportedFrom(cluster.to_string()));
     }
     if let Some((run, seq)) = job.origin {
-        call = call.header(ORIGIN_HEADER, format!("{run},{seq}"));
+        options.set_field(&ImportedAs { run, seq });
     }
     if topic.is_relay() {
-        call = call.header(LEAF_HEADER, leaf_header(&job.event));
+        let leaf = LeafOrigin::read(&job.event.key()).map(|leaf| (leaf.id, leaf.name.to_owned()));
+        options.set_field(&RelayedFrom(leaf));
     }
-
-    let queued_ms = job.queued_at.map_or(0, |at| at.elapsed().as_millis());
-    if queued_ms > 0 {
-        call = call.header(QUEUED_HEADER, queued_ms.to_string());
+    if let Some(queued) = job.queued_at.map(|at| at.elapsed()).filter(|time| time.as_millis() > 0) {
+        options.set_field(&QueuedFor(queued));
     }
     if let Some(trace) = job.event.trace() {
         call = call.header(TRACEPARENT_HEADER, trace.to_string());

@@ -9,12 +9,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use macula::HUB;
-use macula::identity::NodeId;
 use nebula_codec::Format;
 
 use super::logic::positions::Discarded;
 use crate::call::reply::NodeRef;
 use crate::contract::context::Context;
+use crate::contract::fields::RelayedFrom;
 use crate::events::event::{EventInfo, SharedEvent};
 use crate::events::outcomes::missed::{Missed, MissedReason};
 use crate::events::subscribing::logic::sequence::OrderedBatch;
@@ -22,7 +22,6 @@ use crate::events::topic::Topic;
 use crate::events::topic::sessions::PublisherState;
 use crate::events::topic::subscribers::{DeferredWork, DeliveredEvent};
 use crate::events::wire::frames;
-use crate::events::wire::frames::EncodedEvent;
 use crate::events::wire::leaf_protocol::{LeafOrigin, Millis, owner};
 
 /// The time in which all hubs learn of a new subscriber.
@@ -46,23 +45,18 @@ impl EventInfo {
     }
 }
 
-/// The value of [`LEAF_HEADER`](crate::contract::wire_keys::LEAF_HEADER) for a relayed event.
-pub(crate) fn leaf_header(event: &EncodedEvent) -> String {
-    LeafOrigin::read(&event.key()).map(|o| format!("{} {}", o.id, o.name)).unwrap_or_default()
-}
-
-/// Returns the leaf that has published a worker's event.
-pub(crate) fn read_leaf_header(
+/// Returns the leaf that has published a worker's event, which the caller claims to relay.
+pub(crate) fn relayed_publisher(
     info: EventInfo,
     cx: &Context,
-    header: &str,
     key: &[u8],
 ) -> Result<NodeRef, String> {
-    let parts = header.split_once(' ').filter(|_| info.accepts_relay(cx));
-    let (id, name) =
-        parts.ok_or("only a hub may relay events, and only those with `from_leaves`")?;
-    info.check_owner(name, key)?;
-    Ok(NodeRef { id: id.parse::<NodeId>().map_err(|error| error.to_string())?, name: name.into() })
+    let leaf = cx.unrecorded_headers().field().and_then(|RelayedFrom(leaf)| leaf);
+    let (id, name) = leaf
+        .filter(|_| info.accepts_relay(cx))
+        .ok_or("only a hub may relay events, and only those with `from_leaves`")?;
+    info.check_owner(&name, key)?;
+    Ok(NodeRef { id, name: name.into() })
 }
 
 impl Topic {

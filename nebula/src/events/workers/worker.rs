@@ -30,16 +30,14 @@ use super::slots::{WorkerSlot, WorkerSlots};
 use crate::call::reply::NodeRef;
 use crate::contract::context::Context;
 use crate::contract::context::trace::parent_span;
-use crate::contract::wire_keys::{
-    CLUSTER_HEADER, CONCURRENCY_METADATA, FROM_LEAVES_METADATA, IDEMPOTENT_METADATA, LEAF_HEADER,
-    ORIGIN_HEADER, QUEUED_HEADER,
-};
+use crate::contract::fields::{ImportedAs, ImportedFrom, QueuedFor, RelayedFrom};
+use crate::contract::wire_keys::{CONCURRENCY_METADATA, FROM_LEAVES_METADATA, IDEMPOTENT_METADATA};
 use crate::events::contract::{EventSourceClient, EventWorker, HandleReply};
 use crate::events::error::SubscribeError;
 use crate::events::event;
 use crate::events::event::{Event, EventInfo};
 use crate::events::imports::logic::positions::AcceptedEvents;
-use crate::events::leaves::receive::read_leaf_header;
+use crate::events::leaves::receive::relayed_publisher;
 use crate::events::leaves::session::start_keeper;
 use crate::events::outcomes::metrics::group_meter;
 use crate::events::publishing::logic::subscribing_nodes::group_service;
@@ -138,12 +136,14 @@ impl<'n, E: Event> JoinGroup<'n, E> {
             log: Arc::clone(&self.node.server().work),
             handle: Box::new(move |body, publisher, cx| {
                 let event = event::decode::<E>(&body, Format::Cbor, &dropped_fields)?;
-                // If a hub relays the event, the publisher is the leaf that the header names.
-                let publisher = cx.header(LEAF_HEADER).map_or(Ok(publisher), |leaf| {
-                    read_leaf_header(E::INFO, cx, leaf, &key_bytes(event.key()).unwrap_or_default())
-                })?;
+                let headers = cx.unrecorded_headers();
+                let publisher = if headers.has_field::<RelayedFrom>() {
+                    relayed_publisher(E::INFO, cx, &key_bytes(event.key()).unwrap_or_default())?
+                } else {
+                    publisher
+                };
                 let trace = cx.trace().map(Box::new);
-                let cluster = cx.header(CLUSTER_HEADER).map(Arc::from);
+                let cluster = headers.field().map(|ImportedFrom(cluster)| cluster.into());
                 let (event, publisher) = (Arc::new(event), Arc::new(publisher));
                 let event = Received { event, publisher, trace, cluster };
                 let handle = Arc::clone(&handle);
@@ -257,7 +257,7 @@ impl<E> fmt::Debug for JoinGroup<'_, E> {
 type HandlerFuture = BoxFuture<'static, Result<(), String>>;
 
 /// Decodes an event, and returns a future that calls the handler when it is first polled. Fails if
-/// the event cannot be decoded, or its leaf header is rejected.
+/// the event cannot be decoded, or its leaf is rejected.
 type WorkerHandlerFn =
     dyn Fn(Bytes, NodeRef, &Context) -> Result<HandlerFuture, String> + Send + Sync;
 
@@ -283,8 +283,8 @@ impl WorkerService {
             self.log.link(span, parent_span(cx.headers()));
         }
 
-        let queued_ms = cx.header(QUEUED_HEADER).and_then(|text| text.parse::<u32>().ok());
-        let queued = Duration::from_millis(queued_ms.unwrap_or(0).into()) + arrived.elapsed();
+        let queued = cx.unrecorded_headers().field().map_or(Duration::ZERO, |QueuedFor(time)| time);
+        let queued = queued + arrived.elapsed();
         let work = self.meter.begin(WorkStart { parent, queued, ..WorkStart::default() });
 
         let run = async move {
@@ -303,9 +303,7 @@ impl WorkerService {
     /// A duplicate arises if a bridge is wrongly taken for crashed: its successor replays the
     /// events that the old bridge has queued, and both send them.
     fn accept_event(&self, cx: &Context) -> bool {
-        let origin = cx.header(ORIGIN_HEADER).and_then(|origin| origin.split_once(','));
-        let origin = origin.and_then(|(run, seq)| run.parse().ok().zip(seq.parse().ok()));
-        let Some((run, seq)) = origin else { return true };
+        let Some(ImportedAs { run, seq }) = cx.unrecorded_headers().field() else { return true };
 
         let is_new = self.accepted.lock().insert(run, seq);
         is_new || self.event.idempotent
@@ -337,7 +335,7 @@ impl EventWorker for WorkerService {
         let Some(caller) = cx.caller() else { return HandleReply::Busy };
         // Only a hub may relay a leaf's event. A caller has no name until its directory record
         // arrives, which proves it to be a hub, so it has to try again.
-        if caller.name.is_empty() && cx.header(LEAF_HEADER).is_some() {
+        if caller.name.is_empty() && cx.unrecorded_headers().has_field::<RelayedFrom>() {
             sleep(UNKNOWN_HUB_DELAY).await;
             return HandleReply::Busy;
         }

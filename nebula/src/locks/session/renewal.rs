@@ -23,7 +23,7 @@ use tokio_util::sync::CancellationToken;
 use super::lease::Lease;
 use super::limits::LockLimit;
 use super::{LockManager, SessionState, VoterSession};
-use crate::contract::wire_keys::NAME_HEADER;
+use crate::contract::fields::HiddenName;
 use crate::locks::LockError;
 use crate::locks::contract::{Claim, EXPIRES_AFTER, LEASE_DURATION, SessionId};
 use crate::node::Node;
@@ -122,11 +122,11 @@ impl LockManager {
         let lease = Lease::new(self.clock.now());
 
         let opened = self.voters.call_leader(LEASE_DURATION, |voters, target| {
-            let open = voters.open(id).to(target).no_wait();
-            match self.voters.hidden_name() {
-                Some(name) => open.header(NAME_HEADER, name),
-                None => open,
+            let mut open = voters.open(id).to(target).no_wait();
+            if let Some(name) = self.voters.hidden_name() {
+                open.spec.options.set_field(&HiddenName(name.to_owned()));
             }
+            open
         });
 
         if !opened.await? {

@@ -16,6 +16,7 @@ use nebula_util::sync::Mutex;
 
 use super::CacheConfig;
 use crate::contract::context::header_reads::{HeaderReads, HeaderSet};
+use crate::contract::fields::JobAttempt;
 use crate::contract::wire_keys::{KEY_HEADER, VIA_HEADER};
 use crate::plugins::common::{ElapsedClock, PluginSettings};
 use crate::plugins::logic::lru::ExpiringLruCache;
@@ -148,9 +149,11 @@ impl KeyParts<'_> {
         // Fields of variable length are encoded with their length, so that different calls have
         // different keys.
         let actor = headers.get(KEY_HEADER).filter(|_| call.is_keyed());
+        let job = read.has_job.then(|| headers.field::<JobAttempt>());
+        let origin = (caller, job);
         let reads_all_headers = read.keys().is_none();
         let fields =
-            (call.service(), call.method(), actor, caller, reads_all_headers, vary, &self.baggage);
+            (call.service(), call.method(), actor, origin, reads_all_headers, vary, &self.baggage);
         let mut key = Vec::with_capacity(128 + args.len());
         postcard::to_extend(&fields, &mut key).ok()?;
         key.extend_from_slice(args);

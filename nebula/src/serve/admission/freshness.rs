@@ -18,7 +18,6 @@ use macula::Mesh;
 use macula::directory::View;
 use macula::directory::standing::{ResyncPhase, service_hash};
 use macula::identity::NodeId;
-use macula::rpc::MAX_HEADER_VALUE_BYTES;
 use nebula_util::sync::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -26,7 +25,7 @@ use tokio::time::Instant;
 use crate::cluster::live::LiveCluster;
 use crate::cluster::logic::contact::{Contact, Doubt, STALL_LIMIT};
 use crate::cluster::logic::roster::ProviderList;
-use crate::contract::wire_keys::PROVIDERS_HEADER;
+use crate::contract::fields::ProviderDigest;
 use crate::serve::plugin::{Hooks, Inbound, Plugin, Refusal};
 use crate::serve::serving_node::ServingNode;
 
@@ -209,17 +208,11 @@ impl Plugin for Freshness {
         let Some(pass) = &*pass else { return Err(Refusal::Unavailable("resynchronizing".into())) };
 
         // Witness a call to all providers. Other calls have no digest.
-        let Some(digest) = call.cx.unrecorded_headers().get(PROVIDERS_HEADER) else {
-            return Ok(());
-        };
-        if digest != pass.providers.digest {
-            // The empty list stands for one that is too long for a header.
-            let list =
-                Some(pass.providers.encode()).filter(|list| list.len() <= MAX_HEADER_VALUE_BYTES);
-            let sent = call.cx.reply_header(PROVIDERS_HEADER, list.unwrap_or_default());
+        let has_digest = call.cx.unrecorded_headers().has_field::<ProviderDigest>();
+        if has_digest && call.cx.take_field() != Some(ProviderDigest(pass.providers.digest)) {
+            let sent = call.cx.reply_field(&pass.providers.to_field());
             sent.map_err(|error| Refusal::Unavailable(error.to_string()))?;
         }
-        call.cx.remove_header(PROVIDERS_HEADER);
         Ok(())
     }
 }

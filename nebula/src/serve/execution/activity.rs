@@ -113,8 +113,7 @@ impl TrackedCall {
 
         // A call that was running at a tick of the node has `details`, and is checked for slowness.
         // So is every call of a trace, so that the trace's waterfall lacks no slow call.
-        let is_traced =
-            || !unit.headers.is_empty() && unit.headers.get(TRACEPARENT_HEADER).is_some();
+        let is_traced = || unit.headers.get(TRACEPARENT_HEADER).is_some();
         if failure.is_some() || unit.details.is_some() || values.is_error() || is_traced() {
             self.record(with_queueing(unit, scope.existing_control()), failure, values);
         }

@@ -54,7 +54,7 @@ impl Refusal {
     }
 
     /// The same for a remote loader. The presence of the reply's reason decides, not its wording.
-    pub(crate) fn from_reason_header(reason: &str) -> Self {
+    pub(crate) fn from_remote_reason(reason: &str) -> Self {
         Self::activation_failed(reason.trim_prefix(ACTIVATION_FAILED))
     }
 

@@ -17,14 +17,14 @@ use tokio::time::Instant;
 use super::stream_handler::StreamingCall;
 use crate::contract::context::Context;
 use crate::contract::context::trace::needs_server_span;
+use crate::contract::fields::{Encoding, KeepDeadline};
 use crate::contract::info::MethodInfo;
-use crate::contract::payload::codec::{CBOR, CallCodec};
+use crate::contract::payload::codec::CallCodec;
 use crate::contract::payload::stored;
 use crate::contract::payload::streams::item::ItemDecoder;
 use crate::contract::payload::streams::item_errors::ItemErrors;
 use crate::contract::payload::streams::output::HandlerOutput;
 use crate::contract::payload::values::TypedPayload;
-use crate::contract::wire_keys::{CODEC_HEADER, KEEP_DEADLINE_HEADER};
 use crate::observe::running::Unit;
 use crate::serve::execution::activity::{record_error, record_undecodable, with_queueing};
 use crate::serve::execution::running::{Callee, RunningCall, Unfinished, decode, poll_in_place};
@@ -32,12 +32,10 @@ use crate::serve::execution::span::ServerSpan;
 use crate::serve::execution::stream_stop::StopWatcher;
 use crate::serve::served::ServedService;
 
-/// Returns a reply with a body in the named encoding and the matching header.
-pub(crate) fn cbor_reply(body: Bytes, mut headers: Headers) -> Result<rpc::Answer, HandlerError> {
-    headers
-        .insert(CODEC_HEADER, CBOR)
-        .map_err(|error| HandlerError::Unwritable(error.to_string()))?;
-    Ok(rpc::Answer { body, headers })
+/// Returns a reply with a body in the named encoding and the matching field.
+pub(crate) fn cbor_reply(body: Bytes, mut headers: Headers) -> rpc::Answer {
+    headers.set_field(&Encoding::Cbor);
+    rpc::Answer { body, headers }
 }
 
 /// The encoding of a call.
@@ -158,13 +156,13 @@ fn start_streaming(
     let dropped_fields = served.dropped_fields().cloned();
 
     values.receive_input(&control, ItemDecoder { codec, method, dropped_fields });
-    if !cx.remove_header(KEEP_DEADLINE_HEADER) {
+    if cx.take_field::<KeepDeadline>().is_none() {
         // The caller's idle timeout replaces the deadline, and the caller enforces it.
         values.input().inspect(|input| input.progress().lift_deadline_on_wait());
     }
 
     let items = HandlerOutput::for_remote_caller(&mut cx, codec, ItemErrors::new(codec, &*values));
-    let stop = StopWatcher::new(&served, method_index, values.input());
+    let stop = StopWatcher::new(&served, method_index, &mut cx, values.input());
     let is_local = false;
     let call = RunningCall::new(served, method_index, cx, is_local);
     let mut call =
@@ -213,7 +211,7 @@ fn encode(
     if reply_codec == encoding.codec() {
         Ok(rpc::Answer { body, headers })
     } else {
-        cbor_reply(body, headers)
+        Ok(cbor_reply(body, headers))
     }
 }
 

@@ -21,16 +21,14 @@ use super::call::{CallEncoding, cbor_reply, schedule_first_poll, start_call};
 use crate::cluster::callers::{CallerDirectory, signed_caller};
 use crate::cluster::logic::contract_conflict::add_module;
 use crate::contract::context::Context;
+use crate::contract::fields::{LoadReport, ReadsStream, Reflection, RunTime, WantsReport};
 use crate::contract::info::{ServiceInfo, is_internal_service};
 use crate::contract::payload::args::complete_args;
 use crate::contract::payload::codec::CallCodec;
-use crate::contract::payload::load_report;
-use crate::contract::payload::reflection::Reflection;
 use crate::contract::payload::reply_samples;
 use crate::contract::payload::stored;
 use crate::contract::payload::types::{NO_KEY, TypesKey};
 use crate::contract::payload::values::TypedPayload;
-use crate::contract::wire_keys::{LOAD_HEADER, RUN_TIME_HEADER, STREAM_HEADER};
 use crate::serve::describe::describe;
 use crate::serve::replica_count::ReplicaCount;
 use crate::serve::served::{ServedService, ServiceCore};
@@ -133,10 +131,7 @@ impl ExportedService {
     /// Without a `waker`, the call is only prepared and not polled.
     #[inline]
     fn begin(&self, mut call: Incoming, key: [u8; 8], waker: Option<&Waker>) -> Handled {
-        let wants_report = call.headers.get(RUN_TIME_HEADER).is_some();
-        if wants_report {
-            call.headers.remove(RUN_TIME_HEADER);
-        }
+        let wants_report = call.headers.take_field::<WantsReport>().is_some();
         let started_at = wants_report.then(Instant::now);
 
         let method = call.method;
@@ -146,9 +141,8 @@ impl ExportedService {
         // A handler that returns `Pending` reports no run time, since it does not occupy its
         // thread.
         if let (Some(started_at), Handled::Done(Ok(answer))) = (started_at, &mut handled) {
-            let micros = started_at.elapsed().as_micros().to_string();
-            // The run time is omitted if the reply headers are full.
-            answer.headers.insert_optional(RUN_TIME_HEADER, &micros);
+            let micros = started_at.elapsed().as_micros().try_into().unwrap_or(u32::MAX);
+            answer.headers.set_field(&RunTime(micros));
         }
 
         if !wants_report {
@@ -171,8 +165,9 @@ impl ExportedService {
         let served = self.accepting_service().ok_or(HandlerError::Draining)?;
         let method_index = self.indices.get(call.method).copied().unwrap_or(u16::MAX);
 
-        // A request for samples or for the description does not run the method.
-        if let Some(request) = Reflection::from_headers(&call.headers)? {
+        // A request for samples or for the description does not run the method, and neither does
+        // one of an unknown kind.
+        if let Some(request) = call.headers.checked_field()? {
             served.meter(method_index).ignore_reply();
             return Ok(match request {
                 Reflection::ReplySamples => Handled::Done(self.reply_samples(call.method)),
@@ -188,7 +183,7 @@ impl ExportedService {
             && method.has_streams()
             && encoding.codec().is_json()
         {
-            let caller_reads_stream = call.headers.remove(STREAM_HEADER);
+            let caller_reads_stream = call.headers.take_field::<ReadsStream>().is_some();
             if let Some(reason) = method.call_by_name_rejection(caller_reads_stream) {
                 return Err(HandlerError::Malformed(reason.to_owned()));
             }
@@ -245,17 +240,11 @@ impl ExportedService {
         Ok(samples.get_or_init(find).clone().into())
     }
 
-    /// Determines a call's encoding from its headers and from `key`, the signature key or types key
-    /// that the caller sent. Removes the headers that concern the encoding. For a stored call, also
+    /// Determines a call's encoding from its fields and from `key`, the signature key or types key
+    /// that the caller sent. Removes the fields that concern the encoding. For a stored call, also
     /// restarts the timeout.
     fn encoding(&self, call: &mut Incoming, key: [u8; 8]) -> Result<CallEncoding, HandlerError> {
-        let codec = if call.headers.is_empty() {
-            CallCodec::Postcard
-        } else {
-            CallCodec::take_from(&mut call.headers)?
-        };
-
-        match codec {
+        match CallCodec::take_from(&mut call.headers)? {
             CallCodec::Postcard if self.types_key(call.method) == Some(key) => {
                 Ok(CallEncoding::SameTypes)
             }
@@ -277,18 +266,18 @@ fn description(served: &ServedService) -> rpc::HandlerFuture {
     Box::pin(async move {
         let body = described.await.encoded.clone();
         let body = body.map_err(|error| HandlerError::Unwritable(error.to_string()))?;
-        cbor_reply(body, Headers::new())
+        Ok(cbor_reply(body, Headers::new()))
     })
 }
 
-/// Adds the load of the method at the time of the reply, unless the reply headers are full.
+/// Adds the load of the method at the time of the reply.
 #[cold]
 fn with_load(handled: Handled, served: Arc<ServedService>, method_index: u16) -> Handled {
     let add = move |mut answer: rpc::Answer| {
         let (other_calls, is_congested) = served.method_load(method_index);
         // The caller still counts this call as in flight.
-        let report = load_report::write(other_calls + 1, is_congested);
-        answer.headers.insert_optional(LOAD_HEADER, &report);
+        let calls = (other_calls + 1).try_into().unwrap_or(u32::MAX);
+        answer.headers.set_field(&LoadReport { calls, is_congested });
         answer
     };
     match handled {

@@ -6,6 +6,7 @@ mod cache;
 mod cache_callers;
 mod cache_headers;
 mod concurrency_limit;
+mod fields;
 mod local_and_remote;
 mod metrics;
 mod rate_limit;

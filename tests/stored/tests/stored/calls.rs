@@ -60,10 +60,8 @@ async fn calls_keep_their_limits_and_the_origin_of_their_timeout() {
 
     let log = Log::default();
     let node = lone_node("new").serve(Worker(log.clone())).start().await.unwrap();
-    nebula::extend::jobs::make_with_headers(&node, &run, PATIENCE, &[("nebula-job", "7 2 5")])
-        .await
-        .0
-        .unwrap();
+    let job = nebula::extend::jobs::JobAttempt { id: 7, attempt: 2, max_attempts: 5 };
+    nebula::extend::jobs::make_attempt(&node, &run, PATIENCE, job, None).await.0.unwrap();
     export.make(&node, PATIENCE).await.unwrap();
     assert_eq!(log.lines(), ["stored 2/5", "export"]);
     node.shutdown().await.unwrap();

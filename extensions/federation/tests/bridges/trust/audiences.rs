@@ -47,11 +47,19 @@ impl Certified {
     }
 }
 
+/// The field with the encoding of a body, in which 1 is JSON.
+#[derive(Deserialize, Serialize)]
+struct Encoding(u8);
+
+impl macula::rpc::Field for Encoding {
+    const TAG: u8 = 16;
+}
+
 /// Calls the first method of `Stock` in the outer realm, as a modified bridge could.
 async fn call_directly(from: &Node, cluster: &str, to: &Bridge) -> Result<Bytes, RpcError> {
     let mut headers = Headers::new();
     headers.insert("nebula-via", cluster).unwrap();
-    headers.insert("nebula-codec", "json").unwrap();
+    headers.set_field(&Encoding(1));
     let record = to.outer().mesh().record(&to.outer().id()).unwrap();
     let service = record.services.iter().find(|it| it.name.starts_with("Stock")).unwrap();
     let request = Request {

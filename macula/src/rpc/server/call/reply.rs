@@ -23,9 +23,8 @@ use super::IncomingCall;
 use crate::limits::MAX_UNSENT_REPLIES;
 use crate::rpc::admission::Permit;
 use crate::rpc::server::error_reply::{forwarded_error_reply, handler_error_reply};
-use crate::rpc::{Answer, HandlerError, Method, StopReason};
+use crate::rpc::{Answer, HandlerError, Method, Reason, StopReason};
 use crate::wire::{Message, ReplyStatus, total_len};
-use crate::wire_keys::REASON_HEADER;
 
 impl IncomingCall {
     /// Sends the reply of a handler that has returned `now`. Returns its status.
@@ -86,8 +85,8 @@ impl IncomingCall {
                 let mut answer = Answer::from(body);
                 let has_reason =
                     matches!(status, ReplyStatus::Draining | ReplyStatus::OutcomeUnknown);
-                if has_reason && let Some(reason) = headers.get(REASON_HEADER) {
-                    answer.headers.insert_optional(REASON_HEADER, reason);
+                if has_reason && let Some(reason) = headers.field::<Reason>() {
+                    answer.headers.set_field(&reason);
                 }
                 (status, answer)
             }

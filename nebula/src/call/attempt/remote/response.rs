@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use macula::rpc::{self, Headers, Phase, REASON_HEADER, ReplyItems, Response, RpcError};
+use macula::rpc::{self, Headers, Phase, Reason, ReplyItems, Response, RpcError};
 use tokio::time::Instant;
 
 use super::RemoteAttempt;
@@ -17,11 +17,11 @@ use crate::call::reply::NodeRef;
 use crate::call::routing::failover::rules_out_crash;
 use crate::call::routing::outcome::Outcome;
 use crate::call::streams::source::{OpenedItems, OpenedStream, StreamOrigin};
-use crate::contract::payload::codec::{CBOR, CallCodec};
+use crate::contract::fields::{Encoding, LoadReport, RunTime};
+use crate::contract::payload::codec::CallCodec;
 use crate::contract::payload::dropped_fields::DroppedFieldLog;
 use crate::contract::payload::types::NO_KEY;
 use crate::contract::payload::values::CallPayload;
-use crate::contract::wire_keys::{CODEC_HEADER, LOAD_HEADER, RUN_TIME_HEADER};
 use crate::serve::failure::Failure;
 use crate::serve::plugin::Refusal;
 
@@ -66,12 +66,12 @@ impl RemoteAttempt {
                 let has_replied = load.is_some();
                 self.record_unanswered_latency();
                 self.report_outcome(Outcome::from_error(&error, has_replied));
-                match headers.get(REASON_HEADER).filter(|_| error == RpcError::Draining) {
-                    Some(why) => {
+                match headers.field() {
+                    Some(Reason::Unavailable(why)) if error == RpcError::Draining => {
                         let executed = false;
-                        *Failure::refused(Refusal::from_reason_header(why), executed)
+                        *Failure::refused(Refusal::from_remote_reason(&why), executed)
                     }
-                    None => self.failure(error, has_replied),
+                    _ => self.failure(error, has_replied),
                 }
             }
         };
@@ -144,9 +144,7 @@ impl RemoteAttempt {
         let history = self.history.as_ref().filter(|_| self.request.requests_run_time);
         let Some(router) = history.map(|history| &history.router) else { return };
 
-        let micros = headers.get(RUN_TIME_HEADER).and_then(|micros| micros.parse().ok());
-        router.batcher.set_run_time(micros);
-        headers.remove(RUN_TIME_HEADER);
+        router.batcher.set_run_time(headers.take_field().map(|RunTime(micros)| micros));
 
         if self.request.requests_load {
             let deadline = plan.time_budget.deadline();
@@ -154,7 +152,7 @@ impl RemoteAttempt {
             let is_late = router.is_reply_late(plan.policy, self.began, deadline, now);
             take_load_report(router, &self.request.target.id, headers, now, is_late);
         } else {
-            headers.remove(LOAD_HEADER);
+            headers.take_field::<LoadReport>();
         }
     }
 
@@ -167,7 +165,7 @@ impl RemoteAttempt {
 }
 
 impl RemoteRequest {
-    /// Decodes a reply, which uses the request's encoding unless the reply headers name another.
+    /// Decodes a reply, which uses the request's encoding unless it names another.
     #[inline]
     pub(super) fn read_reply(
         &self,
@@ -176,16 +174,16 @@ impl RemoteRequest {
         plan: &CallPlan,
         payload: &mut dyn CallPayload,
     ) -> Result<(), String> {
-        let named = headers.get(CODEC_HEADER);
-        let codec = if named == Some(CBOR) { CallCodec::Cbor } else { self.encoding.codec() };
+        let codec = match headers.checked_field().map_err(|error| error.to_string())? {
+            Some(Encoding::Cbor) => CallCodec::Cbor,
+            Some(Encoding::Json) | None => self.encoding.codec(),
+        };
         let log = Some(&self.local_node.dropped_fields);
         DroppedFieldLog::check_call(log, plan.method.info(), codec, || {
             codec.read_reply(body, payload)
         })?;
 
-        if named.is_some() {
-            headers.remove(CODEC_HEADER);
-        }
+        headers.take_field::<Encoding>();
         Ok(())
     }
 }

@@ -25,9 +25,9 @@ use crate::call::plan::tracked;
 use crate::call::reply::NodeRef;
 use crate::call::routing::health::Ticket;
 use crate::call::routing::outcome::Outcome;
+use crate::contract::fields::Encoding;
 use crate::contract::payload::codec::CallCodec;
 use crate::contract::payload::values::CallPayload;
-use crate::contract::wire_keys::CODEC_HEADER;
 
 pub(crate) struct SharedRequest {
     /// The request as built for the first target. Only its `target` differs among the copies.
@@ -145,7 +145,7 @@ impl SharedRequest {
     ) -> Result<(Bytes, Instant), SentCopy> {
         let (Ok(body), Some(at)) = (&response.result, *replied) else { return Err(copy) };
         let is_success = self.request.encoding.codec() == CallCodec::Postcard
-            && response.headers.get(CODEC_HEADER).is_none()
+            && !response.headers.has_field::<Encoding>()
             && (!self.returns_result
                 || matches!(split_result(body, CallCodec::Postcard.format()), Ok(Ok(_))));
         if !is_success {

@@ -40,13 +40,12 @@ use crate::call::streams::source::OpenedStream;
 use crate::call::streams::streaming::Streaming;
 use crate::call::unicast::future::UnicastState;
 use crate::cluster::IntoSelector;
+use crate::contract::fields::{Encoding, PublicErrors, ReadsStream, Reflection};
 use crate::contract::info::description::ServiceDescription;
-use crate::contract::payload::codec::{CallCodec, JSON, PUBLIC, STATUS_KEY};
-use crate::contract::payload::reflection::Reflection;
+use crate::contract::payload::codec::{CallCodec, STATUS_KEY};
 use crate::contract::payload::types::TypesKey;
 use crate::contract::payload::values::{CallPayload, TypedPayload};
 use crate::contract::status::Status;
-use crate::contract::wire_keys::{CODEC_HEADER, ERRORS_HEADER, REFLECT_HEADER, STREAM_HEADER};
 
 /// A call by name that has not been made yet: see [`Node::call_raw`](crate::Node::call_raw), and
 /// [`Node::call_json`](crate::Node::call_json), whose arguments and results are JSON text.
@@ -91,7 +90,7 @@ impl<'a> RawCall<'a> {
     ///
     /// Returns the errors of the call.
     pub(crate) async fn describe(mut self) -> Result<ServiceDescription, CallError> {
-        // A local attempt ignores the header. No method accepts `null` as its arguments, so none
+        // A local attempt ignores the field. No method accepts `null` as its arguments, so none
         // can run there either.
         self.args = Value::Null;
         let no_description = self.unsent_error("the node replied without a service description");
@@ -138,8 +137,7 @@ impl<'a, V: Wire> RawCall<'a, V> {
         self
     }
 
-    /// Sends this header with the call, like [`Call::header`](crate::Call::header). One of the 32
-    /// headers is used to mark the call as JSON.
+    /// Sends this header with the call, like [`Call::header`](crate::Call::header).
     pub fn header(mut self, key: impl AsRef<str>, value: impl AsRef<str>) -> Self {
         self.options = self.options.header(key, value);
         self
@@ -184,7 +182,7 @@ impl<'a, V: Wire> RawCall<'a, V> {
     /// part of that status, which [`status_of`](Self::status_of) returns. Other errors are
     /// unchanged.
     pub fn public_errors(mut self) -> Self {
-        self.options = self.options.header(ERRORS_HEADER, PUBLIC);
+        self.options.set_field(&PublicErrors);
         self
     }
 
@@ -290,15 +288,15 @@ impl<'a, V: Wire> RawCall<'a, V> {
         self,
         request: RawRequest,
     ) -> Result<(JsonPayload<V>, ReplyMetadataSlot), CallError> {
-        let Self { local_node, method, args, options, to, .. } = self;
+        let Self { local_node, method, args, mut options, to, .. } = self;
         let wants_stream = request == RawRequest::Stream;
-        let mut options = match request {
-            RawRequest::Describe => {
-                options.header(REFLECT_HEADER, Reflection::Description.header_value())
-            }
-            RawRequest::Call => options.header(CODEC_HEADER, JSON),
-            RawRequest::Stream => options.header(CODEC_HEADER, JSON).header(STREAM_HEADER, "items"),
-        };
+        match request {
+            RawRequest::Describe => options.set_field(&Reflection::Description),
+            RawRequest::Call | RawRequest::Stream => options.set_field(&Encoding::Json),
+        }
+        if wants_stream {
+            options.set_field(&ReadsStream);
+        }
         let metadata = options.request_metadata();
 
         let client_state = ClientState::by_name(local_node, &method);

@@ -15,9 +15,8 @@ use crate::call::multicast::prepared::PreparedCall;
 use crate::call::plan::spec::CallSpec;
 use crate::call::plan::state::ClientState;
 use crate::call::reply::NodeRef;
-use crate::contract::payload::codec::JSON;
+use crate::contract::fields::Encoding;
 use crate::contract::payload::values::CallPayload;
-use crate::contract::wire_keys::CODEC_HEADER;
 
 impl<'a, V: Wire> RawCall<'a, V> {
     /// Sends the call to every eligible node. Continue with `all`, `first`, `quorum`, `agreed` or
@@ -37,11 +36,11 @@ impl<'a, V: Wire> RawCall<'a, V> {
         // each target. `split` only removes the type of the method's error, which `check` never
         // returns.
         let rejection = self.check(RawRequest::Call).err().and_then(|error| error.split().err());
-        let Self { local_node, method, args, options, to, .. } = self;
+        let Self { local_node, method, args, mut options, to, .. } = self;
+        options.set_field(&Encoding::Json);
         Multicast::new(Some(local_node.clone()), decode::<V>, move |kind| {
             let prepare = async move {
                 let client_state = ClientState::by_name(local_node, &method);
-                let options = options.header(CODEC_HEADER, JSON);
                 let target = to.to_call_target();
                 let spec = CallSpec { options, target, ..CallSpec::new(&client_state, method) };
                 let new_reply_payload =

@@ -29,7 +29,7 @@
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use macula::rpc::{Executed, Headers, NO_CRASH, REASON_HEADER, RpcError};
+use macula::rpc::{Executed, Headers, Reason, RpcError};
 use nebula_util::backoff::{Backoff, jitter};
 use nebula_util::discard::Discard as _;
 use rand::{Rng, RngExt};
@@ -112,7 +112,7 @@ impl RetryInfo {
 
 /// Whether the headers that come with a lost call show that its node has not crashed.
 pub(crate) fn rules_out_crash(headers: &Headers) -> bool {
-    headers.get(REASON_HEADER) == Some(NO_CRASH)
+    headers.field() == Some(Reason::NoCrash)
 }
 
 /// The next step after a failed attempt.

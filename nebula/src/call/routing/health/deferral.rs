@@ -55,7 +55,7 @@ impl HealthTable {
             let state = instance.find(method);
             if !candidate.is_local {
                 (candidate.load, candidate.is_congested) =
-                    state.map_or((0, false), |state| state.load(candidate.load, now));
+                    state.map_or((0, false), |state| state.load(now));
             }
             candidate.defer_if(state.is_some_and(|state| state.is_shedding(now)));
             has_errors |= instance.errors.warrants_exploration();

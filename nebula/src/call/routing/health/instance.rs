@@ -6,6 +6,7 @@ use tokio::time::Instant;
 
 use super::breaker::{Breaker, Ejection};
 use super::error_rate::ErrorRate;
+use crate::contract::fields::LoadReport;
 
 /// A method's load is asked for at most this often, and the report expires after the TTL. Otherwise
 /// a report of high load would keep callers away, so no reply would ever refresh it.
@@ -14,13 +15,6 @@ const REPORT_TTL: Duration = Duration::from_secs(2);
 /// How long the load at which a method became congested is remembered. Reports lag, so without
 /// this callers would overload a preferred instance again each time that it recovers.
 const CAPACITY_TTL: Duration = Duration::from_secs(60);
-
-/// A method's running and queued calls on a node, and whether it falls behind there.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) struct LoadReport {
-    pub(crate) calls: u32,
-    pub(crate) is_congested: bool,
-}
 
 /// An attempt in flight. `Router::begin` fills it in, and `Router::end` takes it back with the
 /// attempt's outcome.
@@ -87,8 +81,6 @@ pub(in crate::call::routing) struct MethodState {
     report: Option<(LoadReport, Instant)>,
     /// Half the load at which the method last became congested, and when that was.
     capacity: Option<(u32, Instant)>,
-    /// The last reply lacked the requested report, for example because its headers were full.
-    lacks_reports: bool,
 }
 
 impl Instance {
@@ -162,34 +154,20 @@ impl MethodState {
         self.report.filter(|(_, at)| now < *at + REPORT_TTL).map(|(report, _)| report)
     }
 
-    /// Stores the load report of a reply. `None` means that the reply lacked the requested report.
-    pub(in crate::call::routing) fn set_report(
-        &mut self,
-        now: Instant,
-        report: Option<LoadReport>,
-    ) {
+    pub(in crate::call::routing) fn set_report(&mut self, now: Instant, report: LoadReport) {
         let was_congested = self.report(now).is_some_and(|last| last.is_congested);
-        if let Some(report) = report.filter(|report| report.is_congested && !was_congested) {
+        if report.is_congested && !was_congested {
             self.capacity = Some((report.calls.div_ceil(2), now));
         }
 
         // `load` adds this caller's current calls, which must not count twice.
-        let of_others = |report: LoadReport| LoadReport {
-            calls: report.calls.saturating_sub(self.in_flight),
-            ..report
-        };
-        self.report = report.map(|report| (of_others(report), now));
-        self.lacks_reports = report.is_none();
+        let calls = report.calls.saturating_sub(self.in_flight);
+        self.report = Some((LoadReport { calls, ..report }, now));
     }
 
     /// The load of a remote instance, and whether it is congested: by its own report, or because
-    /// the load has reached the remembered `capacity`. `node_load` is the load of the whole node,
-    /// which stands in if the node sends no reports.
-    pub(super) fn load(&self, node_load: u32, now: Instant) -> (u32, bool) {
-        if self.lacks_reports {
-            return (node_load, false);
-        }
-
+    /// the load has reached the remembered `capacity`.
+    pub(super) fn load(&self, now: Instant) -> (u32, bool) {
         let report = self.report(now);
         let load = self.in_flight.saturating_add(report.map_or(0, |report| report.calls));
         let is_full = |(calls, at)| load >= calls && now < at + CAPACITY_TTL;

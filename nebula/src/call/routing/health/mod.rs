@@ -31,7 +31,7 @@ use tokio::time::Instant;
 pub(crate) use self::breaker::Cause;
 use self::error_rate::ErrorRate;
 use self::instance::Instance;
-pub(crate) use self::instance::{LoadReport, Ticket};
+pub(crate) use self::instance::Ticket;
 use super::candidate::{Candidate, Health};
 use super::outcome::Outcome;
 use super::random::CallRandomSource;

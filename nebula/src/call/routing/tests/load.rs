@@ -4,7 +4,7 @@ use super::*;
 
 impl Caller {
     fn report(&self, node: usize, calls: u32, is_congested: bool) {
-        self.router.set_report(&self.id(node), self.now, Some(LoadReport { calls, is_congested }));
+        self.router.set_report(&self.id(node), self.now, LoadReport { calls, is_congested });
     }
 }
 

@@ -24,10 +24,9 @@ use crate::call::attempt::RunningAttempt;
 use crate::call::candidates::cancelled;
 use crate::call::error::CallError;
 use crate::call::plan::calling_node::in_runtime;
-use crate::contract::context::cast_terms::CastTerms;
+use crate::contract::fields::CastTerms;
 use crate::contract::info::policy::Policy;
 use crate::contract::info::sticky_key::StickyKey;
-use crate::contract::wire_keys::CAST_HEADER;
 use crate::serve::admission::sequencer::{Hops, Position, Ticket};
 
 impl CallDriver {
@@ -79,8 +78,7 @@ impl CallDriver {
         let Some(ticket) = &self.sequencer_ticket else { return Ok(()) };
         let turn = poll_fn(|cx| poll_turn(ticket, cx));
 
-        let is_cast_with_backpressure =
-            self.plan.headers.get(CAST_HEADER).and_then(CastTerms::parse).is_some();
+        let is_cast_with_backpressure = self.plan.headers.field::<CastTerms>().is_some();
         if is_cast_with_backpressure {
             // Time spent in a queue does not count against the timeout of such a cast, so its
             // deadline is postponed by the duration of the wait.

@@ -17,26 +17,27 @@ use macula::directory::standing::ResyncPhase;
 use nebula_util::fnv::{FNV_OFFSET, fnv1a};
 
 use super::{Census, KnownNode, MemberState, Relation};
-
-/// The hexadecimal digits of one name in a list.
-const NAME_DIGITS: usize = 8;
+use crate::contract::fields::KnownProviders;
 
 /// A set of providers, by the hashes of their names.
 #[derive(Debug, Default)]
 pub(crate) struct ProviderList {
     hashes: BTreeSet<u32>,
-    pub(crate) digest: String,
+    pub(crate) digest: u64,
 }
 
 impl ProviderList {
     pub(crate) fn new<'a>(names: impl Iterator<Item = &'a str>) -> Self {
         let hashes = BTreeSet::from_iter(names.map(hash_name));
         let digest = hashes.iter().fold(FNV_OFFSET, |sum, hash| fnv1a(sum, &hash.to_be_bytes()));
-        Self { hashes, digest: format!("{digest:x}") }
+        Self { hashes, digest }
     }
 
-    pub(crate) fn encode(&self) -> String {
-        self.hashes.iter().map(|hash| format!("{hash:0NAME_DIGITS$x}")).collect()
+    pub(crate) fn to_field(&self) -> KnownProviders {
+        if self.hashes.len() > KnownProviders::MAX {
+            return KnownProviders::default();
+        }
+        KnownProviders(self.hashes.iter().copied().collect())
     }
 }
 
@@ -84,23 +85,19 @@ impl Witnessed {
         })
     }
 
-    /// Returns the providers in these [encoded](ProviderList::encode) lists that the call has
-    /// overlooked. An item is the provider's name if that is an excused member, and otherwise
-    /// `None`. Lists that are empty or malformed together add one `None`.
-    pub(crate) fn overlooked<'a>(
+    /// Returns the providers in these lists that the call has overlooked. An item is the provider's
+    /// name if that is an excused member, and otherwise `None`. Empty lists together add one `None`.
+    pub(crate) fn overlooked(
         &self,
-        lists: impl Iterator<Item = &'a str>,
+        lists: impl Iterator<Item = KnownProviders>,
     ) -> impl Iterator<Item = Option<&String>> {
         let mut unknown = BTreeSet::new();
-        for list in lists {
-            // `max(1)` makes an empty list yield one unreadable entry, whose hash is `None`.
-            for start in (0..list.len().max(1)).step_by(NAME_DIGITS) {
-                let digits = list.get(start..start + NAME_DIGITS);
-                let hash = digits.and_then(|digits| u32::from_str_radix(digits, 16).ok());
-                if hash.is_none_or(|hash| !self.active.hashes.contains(&hash)) {
-                    unknown.insert(hash);
-                }
+        for KnownProviders(hashes) in lists {
+            if hashes.is_empty() {
+                unknown.insert(None);
             }
+            let is_unknown = |hash: &u32| !self.active.hashes.contains(hash);
+            unknown.extend(hashes.into_iter().filter(is_unknown).map(Some));
         }
 
         let name_of = |hash| self.excused.iter().find(|name| Some(hash_name(name)) == hash);

@@ -26,7 +26,8 @@ use nebula_util::sync::Mutex;
 use tokio::time::Instant;
 
 use self::spans::spans_enabled;
-use crate::contract::wire_keys::{CASTS_HEADER, TRACEPARENT_HEADER, TRACESTATE_HEADER, VIA_HEADER};
+use crate::contract::fields::CastRestarts;
+use crate::contract::wire_keys::{TRACEPARENT_HEADER, TRACESTATE_HEADER, VIA_HEADER};
 pub use headers::{BadTraceContext, TraceContext};
 
 impl TraceContext {
@@ -93,9 +94,13 @@ pub(crate) fn propagate(
     inherited_headers: &Headers,
     span: Option<TraceContext>,
 ) -> Headers {
-    // These headers are inherited with or without a trace. `VIA_HEADER` and `CASTS_HEADER` detect
-    // loops, including loops through handlers.
-    for key in [VIA_HEADER, CASTS_HEADER, PRIORITY_HEADER] {
+    // These are inherited with or without a trace. `VIA_HEADER` and `CastRestarts` detect loops,
+    // including loops through handlers.
+    if let Some(CastRestarts(mut restarts)) = inherited_headers.field() {
+        restarts.truncate(CastRestarts::MAX);
+        explicit.set_field(&CastRestarts(restarts));
+    }
+    for key in [VIA_HEADER, PRIORITY_HEADER] {
         if let Some(value) = inherited_headers.get(key).filter(|_| explicit.get(key).is_none()) {
             explicit.insert_optional(key, value);
         }

@@ -64,12 +64,13 @@ pub(super) fn rows() -> Vec<Case> {
             Ok(w.web.call_raw("Shop", "work", json!([1])).timeout(x.time()).await.map(drop)?)
         }),
         row(
-            "StoredCall::with_default_timeout StoredCall::make make_with_headers",
+            "StoredCall::with_default_timeout StoredCall::make make_attempt",
             TIMES_OUT,
             async |w, x| {
                 let call = StoredCall::try_from(w.shop.work(1))?.with_default_timeout(x.time());
+                let job = nebula::extend::jobs::JobAttempt { id: 1, attempt: 1, max_attempts: 1 };
                 let (result, _) =
-                    nebula::extend::jobs::make_with_headers(&w.web, &call, x.time(), &[]).await;
+                    nebula::extend::jobs::make_attempt(&w.web, &call, x.time(), job, None).await;
                 assert_eq!(result.is_ok(), x == Extreme::Max);
                 Ok(call.make(&w.web, x.time()).await?)
             },
