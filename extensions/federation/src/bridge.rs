@@ -321,11 +321,10 @@ impl Bridge {
     /// Shuts the bridge down gracefully and leaves both realms.
     ///
     /// New calls are rejected as not executed, so that they fail over to another bridge. In-flight
-    /// calls get up to the [grace period](BridgeBuilder::grace) to finish. A stream that is idle
-    /// for a second is aborted. Before that, other clusters get up to two seconds to read the
-    /// buffered events, and imported events are handed over to another bridge. During an outage, a
-    /// group's backlog that is handed over waits unreported until an exporter responds, and is lost
-    /// if no log still has it.
+    /// calls and streams get the [grace period](BridgeBuilder::grace) to finish. Before that, other
+    /// clusters get up to two seconds to read the buffered events, and imported events are handed
+    /// over to another bridge. During an outage, a group's backlog that is handed over waits
+    /// unreported until an exporter responds, and is lost if no log still has it.
     ///
     /// # Errors
     ///

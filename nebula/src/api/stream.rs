@@ -58,8 +58,9 @@
 //! that stops reading its input before it has replied, after that time or one hour, whichever is
 //! longer.
 //!
-//! When a service stops, active streams have 90 % of the grace period to finish. A stream that
-//! neither sends nor receives for one second is closed earlier, unless it is only an upload.
+//! When a service or its node stops, a stream has the whole grace period to finish, however idle it
+//! is. It is then aborted, and the stop fails. An endless stream should therefore end when
+//! [`Context::closing`](crate::Context::closing) resolves.
 //!
 //! # Limits
 //!
@@ -74,7 +75,7 @@
 //! peak needed: after 5,000 concurrent streams, 1.1 MiB on both nodes together.
 //!
 //! A node that shuts down waits 90 % of its grace period for an unresponsive peer, and then aborts
-//! that peer's uploads and unsent replies.
+//! that peer's streams and unsent replies. That does not fail the shutdown.
 
 mod adapters;
 

@@ -22,9 +22,10 @@ impl Node {
     /// Shuts the node down gracefully.
     ///
     /// The node stops admitting work, and gives the work in flight the [grace
-    /// period](crate::NodeBuilder::grace): calls, casts, actors, periodic runs, event handlers and
-    /// jobs. Only when that work has finished or was aborted does the node stop its services, close
-    /// its shared state and its locks, and leave the cluster.
+    /// period](crate::NodeBuilder::grace): calls, streams, casts, actors, periodic runs, event
+    /// handlers and jobs. Only when that work has finished or was aborted does the node stop its
+    /// services, close its shared state and its locks, and leave the cluster. An endless stream must
+    /// end when [`Context::closing`](crate::Context::closing) resolves.
     ///
     /// Until then, the work can call this node's services. A task that it has spawned needs a
     /// client `within` its context for that. Subscriptions end immediately, and no service can
@@ -44,14 +45,14 @@ impl Node {
     /// replicate: at most a minute, or 5 seconds without progress. Once its services have stopped,
     /// it rejects further writes, and hands over or saves the rest, for at most another minute.
     ///
-    /// Calls and casts are aborted after the grace period. Actors, periodic runs and event handlers
-    /// that remain 5 s later are aborted at their next await, and hooks and child tasks after
-    /// another 2 s. So none runs after this method has returned, unless it blocks its thread.
+    /// Calls, streams and casts are aborted after the grace period. Actors, periodic runs and event
+    /// handlers that remain 5 s later are aborted at their next await, and hooks and child tasks
+    /// after another 2 s. So none runs after this method has returned, unless it blocks its thread.
     ///
     /// # Errors
     ///
-    /// Returns an error if calls are still running, or actors remain, at the end of the grace
-    /// period. The node has stopped anyway.
+    /// Returns an error if calls are still running, streams are open, or actors remain, at the end
+    /// of the grace period. The node has stopped anyway.
     ///
     /// The error also lists aborted periodic runs and event handlers, stop hooks that failed or timed
     /// out, cancelled background calls, unsent events, and shared state that another replica or the

@@ -180,7 +180,8 @@ impl ClusterHandle<'_> {
     /// as is any service that is started later.
     ///
     /// Waits for in-flight calls for at most `within`, capped at an hour, and returns the names of
-    /// the services that are still busy. Draining is idempotent.
+    /// the services that are still busy. Draining is idempotent. It aborts only the streams that
+    /// delay the failover of a singleton beyond its grace period, and then lists that singleton too.
     ///
     /// ```no_run
     /// # use std::time::Duration;

@@ -1,11 +1,11 @@
-//! The handover of a hub's leaves to the other hubs, when it drains or stops.
+//! A hub that drains or stops hands its leaves over to the other hubs, and waits for its streams.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use macula::HUB;
 use nebula_util::wait::deadline_after;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::hub::Hub;
 use crate::events::leaves as events;
@@ -15,11 +15,7 @@ const HANDOVER_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Moves the leaves of a hub to the other hubs, and returns whether none is left. Unresponsive
 /// leaves alone delay it by at most `unresponsive_timeout`.
-pub(super) async fn hand_over(
-    node: &Node,
-    within: Duration,
-    unresponsive_timeout: Duration,
-) -> bool {
+async fn hand_over(node: &Node, within: Duration, unresponsive_timeout: Duration) -> bool {
     if node.extensions().get::<Arc<Hub>>().is_none() {
         return true;
     }
@@ -45,14 +41,39 @@ pub(super) async fn hand_over(
     !has_leaves(true) && !mesh.accepts_leaves() && mesh.set_advertised(HUB, false).is_ok()
 }
 
-/// Like [`hand_over`], and then aborts the streams that are idle.
+/// Returns whether the leaves have moved, and the forwarded streams have ended, in time.
+pub(super) async fn drain(node: &Node, within: Duration) -> bool {
+    let deadline = deadline_after(within);
+    hand_over(node, within, within).await && wait_for_streams(node, deadline).await == 0
+}
+
+/// Like [`hand_over`], for a shutdown.
 pub(super) async fn stop(node: &Node, within: Duration) {
     // The calls that the hub accepts meanwhile need the rest of the grace period.
     if !hand_over(node, within, within / 2).await {
         let (leaves, _) = node.mesh().leaf_count();
         tracing::warn!(target: "nebula::node::shutdown", leaves, "leaves were not handed over to another hub");
     }
-    node.extensions().get::<Arc<Hub>>().inspect(|hub| hub.stopping.cancel());
+}
+
+/// Gives the forwarded streams the rest of the grace period, and reports those that outlast it.
+pub(super) async fn finish_streams(node: &Node) {
+    if let count @ 1.. = wait_for_streams(node, deadline_after(node.remaining_grace())).await {
+        node.server().unfinished.report(format!(
+            "aborted streams that the hub forwards: {count}; increase the grace period with \
+             `.grace(..)`"
+        ));
+    }
+}
+
+/// Returns the number of forwarded streams that are still open at the deadline.
+async fn wait_for_streams(node: &Node, deadline: Instant) -> usize {
+    let hub = node.extensions().get::<Arc<Hub>>();
+    let Some(streams) = hub.map(|hub| hub.streams.clone()) else { return 0 };
+
+    // A closed tracker still counts new streams.
+    streams.close();
+    timeout_at(deadline, streams.wait()).await.map_or(streams.len(), |()| 0)
 }
 
 /// Undoes [`hand_over`].

@@ -70,13 +70,15 @@ impl Feature for Fleets {
     }
 
     fn stop<'a>(&'a self, node: &'a Node, stage: Stage) -> Option<Stopping<'a>> {
-        let Stage::HandOver { grace } = stage else { return None };
-        Some(handover::stop(node, grace).map(|()| None).boxed())
+        match stage {
+            Stage::HandOver { grace } => Some(handover::stop(node, grace).map(|()| None).boxed()),
+            Stage::Close => Some(handover::finish_streams(node).map(|()| None).boxed()),
+            _ => None,
+        }
     }
 
     fn drain<'a>(&'a self, node: &'a Node, timeout: Duration) -> BoxFuture<'a, Option<String>> {
-        let handover = handover::hand_over(node, timeout, timeout);
-        handover.map(|is_done| (!is_done).then(|| HUB.to_owned())).boxed()
+        handover::drain(node, timeout).map(|is_done| (!is_done).then(|| HUB.to_owned())).boxed()
     }
 
     fn resume(&self, node: &Node) {

@@ -19,7 +19,7 @@ const DRAIN_REASON: &str = "an operator has drained the node";
 const RESUME_REASON: &str = "an operator has resumed the node";
 
 /// Withdraws the services and waits for their calls. Returns the services that are still busy after
-/// `drain_timeout`.
+/// `drain_timeout`, and the singletons that have aborted a stream.
 pub(crate) async fn drain(node: &Node, drain_timeout: Duration) -> Vec<String> {
     let task_node = node.clone();
     SpawnOnDrop::new(node.runtime(), async move { drain_services(&task_node, drain_timeout).await })
@@ -50,7 +50,7 @@ async fn drain_services(node: &Node, drain_timeout: Duration) -> Vec<String> {
         let service = node.service(&name)?;
         let has_drained = if is_singleton {
             // A singleton releases its lock only when deactivated, which waits for calls only during
-            // the grace period.
+            // the grace period, and fails if it then aborts a stream.
             let hand_over = async {
                 let is_inactive = service.deactivate(DRAIN_REASON).await.is_ok();
                 service.idle().await;

@@ -1,16 +1,14 @@
 //! A service that a node serves: its implementation, its admission gates, and its plugins.
 //!
-//! A call passes two checks. First the service must be open, which the flags below decide: any flag
-//! rejects remote calls, and `accepts_local` lists the exceptions for local ones. Then a *gate*
-//! limits the concurrency, and queues the excess. Methods share one gate, unless they have limits
-//! of their own and so a *dedicated* gate.
-//!
-//! *Admitted work* is what a stopping node still finishes, such as running handlers. The local
-//! calls that this work makes are *nested* calls.
+//! A call passes two checks. First the service must be open, which the [`flags`] decide. Then a
+//! *gate* limits the concurrency, and queues the excess. Methods share one gate, unless they have
+//! limits of their own and so a *dedicated* gate.
+
+mod flags;
+pub(crate) mod streams;
 
 use std::any::TypeId;
 use std::fmt;
-use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicU8};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -21,6 +19,7 @@ use macula::rpc::admission::Gate;
 use nebula_util::sync::Mutex;
 use tokio::sync::Notify;
 
+use self::streams::OpenStreams;
 use super::admission::gates::{DEFAULT_CONCURRENT, DEFAULT_QUEUE, ServiceGates};
 use super::admission::sequencer::{Sequencer, Ticket};
 #[cfg(feature = "json")]
@@ -29,26 +28,13 @@ use super::dispatch::Dispatch;
 use super::execution::activity::ServiceActivity;
 use super::plugin::chain::PluginChain;
 use crate::contract::context::Context;
+use crate::contract::info::ServiceInfo;
 use crate::contract::info::sticky_key::StickyKey;
-use crate::contract::info::{ServiceInfo, is_internal_service};
 use crate::contract::payload::dropped_fields::DroppedFieldLog;
 use crate::contract::wire_keys::KEY_HEADER;
 
 /// The grace period of a service that has no node.
 const DEFAULT_GRACE: Duration = Duration::from_secs(10);
-
-// The bits of `ServiceCore::closed`. Several can be set at the same time.
-
-/// The service accepts no calls, for example because it is not started, not ready or withdrawn.
-const CLOSED: u8 = 1;
-/// The service accepts no calls, because one of its plugins is restarting or has failed to.
-const SUSPENDED: u8 = 2;
-/// The node is shutting down, and the service accepts only the local calls of admitted work.
-const NESTED_ONLY: u8 = 4;
-/// The restart of a plugin waits for the calls in flight, and the service accepts only local calls.
-const QUIESCING: u8 = 8;
-/// Relaxes [`NESTED_ONLY`] to all local calls.
-const ANY_LOCAL: u8 = 16;
 
 /// A service with its admission gates and its plugins. When the plugins change, a new value is
 /// created with the same gates. Local and remote calls use the same gates.
@@ -69,13 +55,16 @@ pub(crate) struct ServiceCore {
     /// Orders the calls of a keyed service.
     sequencer: Option<Arc<Sequencer>>,
     activity: ServiceActivity,
-    /// The flags [`CLOSED`], [`SUSPENDED`], [`NESTED_ONLY`], [`QUIESCING`] and [`ANY_LOCAL`].
+    /// The [`flags`] that close the service.
     closed: AtomicU8,
     /// Set from the start of a withdrawal, which may close the service only later.
     is_withdrawn: AtomicBool,
+    /// Set while the service is closed for the first readiness check of a started plugin.
+    awaits_readiness: AtomicBool,
+    streams: Mutex<OpenStreams>,
     /// The phase to announce in the node's record. `None` unless a plugin has a `resync` hook.
     resync_phase: Mutex<Option<ResyncPhase>>,
-    /// Notified when the service is closed or restricted, and when `is_withdrawn` is written.
+    /// Notified when `closed` or `is_withdrawn` is written.
     closing: Notify,
     /// The strong reference to the implementation, until the service ends.
     owner: Mutex<Option<Arc<dyn Dispatch>>>,
@@ -211,117 +200,6 @@ impl ServedService {
         self.core.version.get_or_init(|| version.into());
     }
 
-    /// Whether the service currently rejects new calls.
-    #[inline]
-    pub(crate) fn is_closed(&self) -> bool {
-        self.core.closed.load(SeqCst) != 0
-    }
-
-    /// Whether the service accepts a local call. `is_nested` says that admitted work makes
-    /// the call. The backlog of a queue group is admitted work too.
-    pub(crate) fn accepts_local(&self, is_nested: bool) -> bool {
-        // The patterns match exact values, so any further flag rejects the call.
-        match self.core.closed.load(SeqCst) & !QUIESCING {
-            0 => true,
-            NESTED_ONLY => is_nested || is_internal_service(self.info.service_name()),
-            flags => flags == NESTED_ONLY | ANY_LOCAL,
-        }
-    }
-
-    /// Rejects all but [nested calls](Self::accepts_local).
-    pub(crate) fn restrict_to_admitted_work(&self) {
-        self.core.closed.fetch_or(NESTED_ONLY, SeqCst);
-        self.core.closed.fetch_and(!ANY_LOCAL, SeqCst);
-        self.core.closing.notify_waiters();
-    }
-
-    /// Accepts all local calls again, after `restrict_to_admitted_work`. Other services keep
-    /// `NESTED_ONLY`, which leaves their closing to the node's shutdown. A keyed service loses that
-    /// flag, so that it can close earlier and drain.
-    pub(crate) fn lift_restriction(&self) {
-        if self.info.is_keyed() {
-            self.core.closed.fetch_and(!NESTED_ONLY, SeqCst);
-        } else if self.is_restricted_to_nested() {
-            self.core.closed.fetch_or(ANY_LOCAL, SeqCst);
-        }
-    }
-
-    pub(crate) fn is_restricted_to_nested(&self) -> bool {
-        self.core.closed.load(SeqCst) & NESTED_ONLY != 0
-    }
-
-    /// Whether the service is closed, as opposed to [suspended](Self::suspend).
-    pub(crate) fn is_fully_closed(&self) -> bool {
-        self.core.closed.load(SeqCst) & CLOSED != 0
-    }
-
-    /// Whether a withdrawal has begun since the service was last advertised.
-    pub(crate) fn is_withdrawn(&self) -> bool {
-        self.core.is_withdrawn.load(SeqCst)
-    }
-
-    pub(super) fn set_withdrawn(&self, is_withdrawn: bool) {
-        self.core.is_withdrawn.store(is_withdrawn, SeqCst);
-        self.core.closing.notify_waiters();
-    }
-
-    /// Rejects new calls from now on.
-    pub(crate) fn close(&self) {
-        self.core.closed.fetch_or(CLOSED, SeqCst);
-        self.core.closing.notify_waiters();
-    }
-
-    /// Waits until the service is closed, or restricted to nested calls.
-    pub(crate) async fn closed(&self) {
-        self.wait_until(|| self.is_closing()).await;
-    }
-
-    /// Like [`closed`](Self::closed), or until a withdrawal begins, which may wait for the caller.
-    pub(crate) async fn closed_or_withdrawn(&self) {
-        self.wait_until(|| self.is_withdrawn() || self.is_closing()).await;
-    }
-
-    /// Waits until the service is closed for nested calls too.
-    pub(crate) async fn fully_closed(&self) {
-        self.wait_until(|| self.is_fully_closed()).await;
-    }
-
-    /// Waits for a condition on the flags that close or withdraw the service.
-    async fn wait_until(&self, holds: impl Fn() -> bool) {
-        loop {
-            let closing = self.core.closing.notified();
-            if holds() {
-                return;
-            }
-            closing.await;
-        }
-    }
-
-    fn is_closing(&self) -> bool {
-        self.core.closed.load(SeqCst) & (CLOSED | NESTED_ONLY) != 0
-    }
-
-    /// Accepts calls again.
-    pub(crate) fn open(&self) {
-        self.core.closed.fetch_and(!CLOSED, SeqCst);
-    }
-
-    /// Like [`suspend`](Self::suspend), but admits local calls, whose callers would not wait.
-    pub(crate) fn quiesce(&self) {
-        self.core.closed.fetch_or(QUIESCING, SeqCst);
-    }
-
-    /// Rejects new calls until [`resume`](Self::resume) is called, whether the service is open or
-    /// not. Calls that were already admitted may still start.
-    pub(crate) fn suspend(&self) {
-        self.core.closed.fetch_or(SUSPENDED, SeqCst);
-    }
-
-    /// Accepts calls again, if the service is open.
-    pub(crate) fn resume(&self) {
-        self.core.closed.fetch_and(!(SUSPENDED | QUIESCING), SeqCst);
-    }
-
     /// Drops the strong reference to the implementation. Running calls hold their own references
     /// until they finish.
     pub(crate) fn release_owner(&self) {
@@ -413,6 +291,8 @@ impl ServiceCore {
             activity: ServiceActivity::new(method_count),
             closed,
             is_withdrawn: AtomicBool::new(false),
+            awaits_readiness: AtomicBool::new(false),
+            streams: Mutex::default(),
             resync_phase: Mutex::default(),
             closing: Notify::new(),
             owner,

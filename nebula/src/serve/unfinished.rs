@@ -61,6 +61,16 @@ impl UnfinishedWork {
         self.failures.lock().insert(failure.into());
     }
 
+    /// Records the streams of a service that have outlasted the grace period, if there were any.
+    pub(crate) fn report_aborted_streams(&self, service: &str, count: usize) {
+        if count > 0 {
+            self.report(format!(
+                "aborted open streams of `{service}`: {count}; end them when `cx.closing()` \
+                 resolves, or increase the grace period with `.grace(..)`"
+            ));
+        }
+    }
+
     pub(crate) fn failures(&self) -> Vec<String> {
         self.failures.lock().iter().cloned().collect()
     }

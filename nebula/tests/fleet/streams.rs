@@ -1,10 +1,11 @@
-//! More streams through one hub than the default limit.
+//! Streams through a hub: more than the default limit, and while the hub drains or stops.
 
 use futures_util::StreamExt as _;
 use nebula::Service;
 use nebula::prelude::*;
+use tokio::time::{Instant, sleep};
 
-use crate::fleet::fixture::{Fleet, limits};
+use crate::fleet::fixture::{Fleet, SECOND, limits};
 
 /// The default is 512, plus 64 for methods that have few.
 const STREAMS: usize = 1000;
@@ -60,4 +61,37 @@ async fn declared_streams_pass_a_hub_in_both_directions() {
     for stream in &mut open {
         assert_eq!(stream.next().await, Some(Ok(1)));
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn stopping_hub_waits_for_an_idle_stream() {
+    let mut fleet = Fleet::new(1);
+    let (_web, till) = fleet.start(1, 1).await;
+    let mut silence = till.silence().await.unwrap();
+    let read = async move {
+        tokio::select! {
+            item = silence.next() => panic!("the stream has ended with {item:?}"),
+            () = sleep(SECOND * 19 / 2) => {}
+        }
+    };
+
+    let (stopped, ()) = tokio::join!(fleet.cluster.shutdown(&fleet.hubs[0]), read);
+    stopped.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn hub_with_an_endless_stream_is_not_drained_and_reports_its_abort() {
+    let mut fleet = Fleet::new(1);
+    let (web, till) = fleet.start(2, 1).await;
+    let hub = fleet.hub_of(&fleet.leaves[0]);
+    let mut silence = till.silence().await.unwrap();
+
+    let busy = web.cluster().drain(hub.id(), 20 * SECOND).await.unwrap();
+    assert_eq!(busy, ["nebula.hub"]);
+
+    let began = Instant::now();
+    let error = fleet.cluster.shutdown(&hub).await.unwrap_err().to_string();
+    assert!(error.contains("aborted streams that the hub forwards: 1;"), "{error}");
+    assert!(began.elapsed() >= 10 * SECOND);
+    assert!(silence.next().await.unwrap().is_err());
 }

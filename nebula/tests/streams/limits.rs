@@ -266,7 +266,7 @@ async fn queued_call_of_another_node_says_that_it_has_not_run() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn shutdown_closes_idle_streams_and_lets_others_finish() {
+async fn shutdown_lets_streams_finish_and_reports_those_that_it_aborts() {
     let mut cluster = Cluster::new(6);
     let server = cluster.node("server").serve(Disk::default()).start().await;
     let caller = cluster.node("caller").start().await;
@@ -297,7 +297,8 @@ async fn shutdown_closes_idle_streams_and_lets_others_finish() {
         read
     };
     let shutdown = async {
-        server.shutdown().await.unwrap();
+        let error = server.shutdown().await.unwrap_err().to_string();
+        assert!(error.contains("aborted open streams of `Files`: 5;"), "{error}");
         began.elapsed()
     };
     let endless = async {
@@ -314,7 +315,7 @@ async fn shutdown_closes_idle_streams_and_lets_others_finish() {
         let ended = upload.await.unwrap();
         assert_matches!(ended, Err(CallError::Disconnected(_)));
     }
-    assert!(ended < 10 * SECOND, "must finish within the grace period");
+    assert!((10 * SECOND..12 * SECOND).contains(&ended), "{ended:?}");
     for silent in [silent, local] {
         assert_matches!(silent, Some(Err(CallError::Disconnected(_))));
     }

@@ -17,6 +17,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 mod bidirectional;
 mod cancellation;
+mod grace;
 mod limits;
 mod lost_peer;
 mod many;

@@ -4,8 +4,9 @@
 //! is calls, casts, the methods of actors, periodic runs, event handlers and jobs. One barrier waits
 //! for all of it, so no feature waits for the application itself.
 //!
-//! A call has the grace period. Work that would be lost with its node has [`OVERTIME`] more. The
-//! `on_leave` of actors and the stop hooks each have at least that long, even after overdue work.
+//! A call or a stream has the grace period. Work that would be lost with its node has [`OVERTIME`]
+//! more. The `on_leave` of actors and the stop hooks each have at least that long, even after
+//! overdue work.
 
 use std::mem::take;
 use std::sync::Arc;
@@ -193,8 +194,9 @@ impl<'n> Shutdown<'n> {
         timeout_at(self.grace_end, finished()).await.is_ok()
     }
 
+    /// Streams are not counted here, because they are reported when they are aborted.
     fn check_calls(&self) -> Option<Error> {
-        self.has_calls().then(|| {
+        self.services.iter().any(|served| served.load() > served.open_streams()).then(|| {
             Error::msg(format!(
                 "calls on `{}` were still in flight after the grace period of {:?}; increase it \
                  with `.grace(..)`, or shorten the method timeouts",
@@ -210,15 +212,24 @@ impl<'n> Shutdown<'n> {
 
     /// Waits for the work outside calls, for actors, and for services with a longer grace period.
     async fn finish_in_overtime(&self) {
-        let calls = self.services.iter().map(|served| {
-            // The call of an actor or an event handler must last until it has replied.
-            let has_overtime = served.info().is_keyed() || is_worker(served);
-            let own_time = served.grace().saturating_sub(self.grace);
-            let overtime = if has_overtime { OVERTIME } else { own_time.min(OVERTIME) };
-            timeout_at(self.grace_end + overtime, served.idle())
-        });
+        let calls = self.services.iter().map(|served| self.finish_overdue_calls(served).boxed());
         let tasks = timeout_at(self.overtime_end, self.node.server().admitted.finished());
         drop(join(join_all(calls), tasks).await);
+    }
+
+    async fn finish_overdue_calls(&self, served: &ServedService) {
+        // A stream gets no overtime, because its actor needs that time to leave.
+        let own_time = served.grace().saturating_sub(self.grace).min(OVERTIME);
+        if timeout_at(self.grace_end + own_time, served.streams_ended()).await.is_err() {
+            let count = served.abort_streams().await;
+            let name = served.info().service_name();
+            self.node.server().unfinished.report_aborted_streams(name, count);
+        }
+
+        // The call of an actor or an event handler must last until it has replied.
+        let has_overtime = served.info().is_keyed() || is_worker(served);
+        let overtime = if has_overtime { OVERTIME } else { own_time };
+        timeout_at(self.grace_end + overtime, served.idle()).await.discard("see `check_calls`");
     }
 
     /// Aborts event handlers, periodic runs and the methods of actors. None is polled again.

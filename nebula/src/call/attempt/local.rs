@@ -281,7 +281,7 @@ impl LocalAttempt {
             elapsed: self.began.elapsed(),
             time_budget: self.control.budget(),
             key: plan.method.key().unwrap_or_default(),
-            waits_until_accepted: plan.waits_until_accepted(),
+            waits_until_accepted: plan.waits_until_accepted() || self.served.is_changing_plugins(),
             executed: None,
         };
         FailedAttempt::new(failure, &context)

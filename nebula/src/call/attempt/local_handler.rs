@@ -9,8 +9,8 @@
 use std::future::{self, poll_fn};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -220,8 +220,6 @@ impl Drop for HandlerTaskGuard {
 pub(super) struct LocalStreams {
     /// Resolves when the handler begins to send items.
     opened: oneshot::Receiver<Box<dyn EncodeItems>>,
-    /// The number of items that the handler has sent.
-    sent: Arc<AtomicU64>,
     /// Tells when the handler must be stopped, for example because its streams are idle.
     stop: StopWatcher,
     /// `None` if the caller sends no stream.
@@ -267,8 +265,8 @@ impl LocalStreams {
         errors: ItemErrors,
     ) -> Self {
         let spawns = input.is_some();
-        let (sent, opened) = HandlerOutput::for_local_caller(cx, errors, spawns);
-        let stop = StopWatcher::new(served, method_index, input.clone());
+        let opened = HandlerOutput::for_local_caller(cx, errors, spawns);
+        let stop = StopWatcher::new(served, method_index, cx, input.clone());
 
         let StreamOptions { idle_timeout, idle_replaces_timeout, reply_timeout, .. } = options;
         if let Some(input) = input.as_ref().filter(|_| idle_replaces_timeout) {
@@ -281,7 +279,7 @@ impl LocalStreams {
             reply_timer: None,
         };
         let is_resynced = served.core().resync_phase().is_some();
-        Self { opened, sent, stop, upload: input.map(upload_timeouts), spawns, is_resynced }
+        Self { opened, stop, upload: input.map(upload_timeouts), spawns, is_resynced }
     }
 
     /// Runs the handler until it returns or starts streaming.
@@ -290,7 +288,7 @@ impl LocalStreams {
         mut handler: BoxFuture<'static, LocalOutcome>,
         control: CallControl,
     ) -> LocalOutcome {
-        let Self { opened, sent, mut stop, mut upload, spawns, is_resynced } = self;
+        let Self { opened, mut stop, mut upload, spawns, is_resynced } = self;
 
         // The handler may send its items and return with the last of the task's coop budget, and
         // the opened stream must still be noticed in that poll.
@@ -304,7 +302,7 @@ impl LocalStreams {
                 return Poll::Ready(Ok((items, result)));
             }
 
-            let failure = match (result, stop.poll(None, cx), &mut upload) {
+            let failure = match (result, stop.poll_opening(cx), &mut upload) {
                 (Poll::Ready(result), ..) => return Poll::Ready(Err(result)),
                 (_, Poll::Ready(reason), _) => reason.into(),
                 (.., Some(upload)) => ready!(upload.poll(cx)),
@@ -325,9 +323,7 @@ impl LocalStreams {
         let call = poll_fn(move |cx| match poll_handler(&mut handler, &stop, cx) {
             Poll::Ready(LocalOutcome::Failed(_, failure)) => Poll::Ready(Err(failure)),
             Poll::Ready(_) => Poll::Ready(Ok(())),
-            Poll::Pending => {
-                stop.poll(Some(sent.load(Relaxed)), cx).map(|reason| Err(reason.into()))
-            }
+            Poll::Pending => stop.poll_aborted(cx).map(|reason| Err(reason.into())),
         });
         let mut call = call.boxed();
 

@@ -46,6 +46,11 @@ fn wait_deadline(
         ProviderWaitLimit::WhileLikely => {}
     }
 
+    // The local service reopens once its plugin has restarted.
+    if plan.local.as_ref().is_some_and(|served| served.is_changing_plugins()) {
+        return plan.time_budget.deadline();
+    }
+
     // Only the local node can serve a non-global service. A node that is targeted by its id was
     // alive once, so if it is not in the view, it is gone.
     if !plan.method.is_global() || plan.targets.node_ids().iter().any(|id| view.node(id).is_none())

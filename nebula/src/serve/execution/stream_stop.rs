@@ -2,59 +2,66 @@
 
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context as TaskContext, Poll, ready};
+use std::task::{Context as TaskContext, Poll};
 use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use macula::rpc::StopReason;
 use tokio::time::{Instant, Sleep, sleep};
+use tokio_util::task::task_tracker::TaskTrackerToken;
 
+use crate::contract::context::Context;
+use crate::contract::info::is_internal_service;
 use crate::contract::payload::streams::input::InputSlot;
 use crate::serve::served::ServedService;
+use crate::serve::served::streams::OpenStream;
 
-/// A stream that has been idle for this time is stopped when its service closes.
-const CLOSING_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
+/// The grace period of nebula's own streams. They carry no work of the application, so a stalled
+/// reader must neither delay a shutdown nor fail it.
+const INTERNAL_GRACE: Duration = Duration::from_secs(1);
 
 /// The minimum server-side timeout for an `#[api(idle)]` method that stops reading its input. The
 /// caller enforces the exact `idle` timeout, which a call may raise. Detection can take twice as
 /// long.
 const MIN_UNREAD_TIMEOUT: Duration = Duration::from_secs(3600);
 
-/// Watches a handler's input stream and its service's shutdown.
+/// Watches a handler's input stream, and whether its service aborts it.
 pub(crate) struct StopWatcher {
     input: Option<Arc<dyn InputSlot>>,
     unread_input_timer: IdleTimer,
-    /// Resolves when the service is closed.
-    closed: BoxFuture<'static, ()>,
-    grace: Duration,
-    /// The grace timer, started once the service is closed.
-    grace_timer: Option<Pin<Box<Sleep>>>,
-    closing_idle_timer: IdleTimer,
+    aborted: BoxFuture<'static, ()>,
     /// The idle timeout of a finished stream.
     delivery_timer: IdleTimer,
+    _count_guard: TaskTrackerToken,
 }
 
 impl StopWatcher {
-    /// Creates the watcher for a call to the method at index `method_index`.
+    /// Creates the watcher for a call to the method at index `method_index`, and connects
+    /// [`Context::closing`] to the service.
     pub(crate) fn new(
-        served: &Arc<ServedService>,
+        served: &ServedService,
         method_index: u16,
+        cx: &mut Context,
         input: Option<Arc<dyn InputSlot>>,
     ) -> Self {
+        let OpenStream { closing, aborted, count_guard } = served.register_stream();
+        cx.set_closing_signal(closing.clone());
+        let aborted = if is_internal_service(served.info().service_name()) {
+            closing.cancelled_owned().then(|()| sleep(INTERNAL_GRACE)).boxed()
+        } else {
+            aborted.cancelled_owned().boxed()
+        };
+
         let idle_timeout = served.info().at(method_index).and_then(|method| method.idle_timeout());
-        let grace = served.grace();
-        let served = Arc::clone(served);
         Self {
             input,
             unread_input_timer: IdleTimer::new(
                 idle_timeout.map(|idle_timeout| idle_timeout.max(MIN_UNREAD_TIMEOUT)),
             ),
-            closed: async move { served.closed_or_withdrawn().await }.boxed(),
-            grace,
-            grace_timer: None,
-            closing_idle_timer: IdleTimer::new(Some(CLOSING_IDLE_TIMEOUT)),
+            aborted,
             delivery_timer: IdleTimer::new(idle_timeout),
+            _count_guard: count_guard,
         }
     }
 
@@ -70,19 +77,17 @@ impl StopWatcher {
             .map_or(Poll::Pending, |reason| Poll::Ready(StopReason::Input(reason.to_owned())))
     }
 
-    /// Resolves when the handler must be stopped because of a timeout. `output_progress` is the
-    /// output stream's progress counter, or `None` until the handler has opened that stream.
-    pub(crate) fn poll(
-        &mut self,
-        output_progress: Option<u64>,
-        cx: &mut TaskContext<'_>,
-    ) -> Poll<StopReason> {
+    /// Resolves when the service aborts the stream.
+    pub(crate) fn poll_aborted(&mut self, cx: &mut TaskContext<'_>) -> Poll<StopReason> {
+        self.aborted.poll_unpin(cx).map(|()| StopReason::Closing)
+    }
+
+    /// Like [`poll_aborted`](Self::poll_aborted), for a handler that has not opened a reply stream.
+    /// Also resolves if that handler has stopped reading its input.
+    pub(crate) fn poll_opening(&mut self, cx: &mut TaskContext<'_>) -> Poll<StopReason> {
+        // Once no input is left to read, the normal call deadline applies.
         let input = self.input.as_ref().map(|input| input.progress());
-        if output_progress.is_none() {
-            // Once no input is left to read, the normal call deadline applies.
-            let Some(input) = input.filter(|input| input.finished_at().is_none()) else {
-                return Poll::Pending;
-            };
+        if let Some(input) = input.filter(|input| input.finished_at().is_none()) {
             while input.items() > 0 && self.unread_input_timer.poll(input.items(), cx).is_ready() {
                 if !input.take_is_awaited() {
                     return Poll::Ready(StopReason::Idle);
@@ -90,12 +95,11 @@ impl StopWatcher {
                 self.unread_input_timer.reset();
             }
         }
-        let input_items = input.map_or(0, |input| input.items());
-        let progress = output_progress.map(|output| output.wrapping_add(input_items));
-        self.poll_closing(progress, cx).map(|()| StopReason::Closing)
+        self.poll_aborted(cx)
     }
 
-    /// Like [`poll`](Self::poll), for a stream that only waits for the delivery of its last items.
+    /// Like [`poll_aborted`](Self::poll_aborted), for a stream that only waits for the delivery of
+    /// its last items. Also resolves if that delivery stalls for the idle timeout.
     pub(crate) fn poll_finished(
         &mut self,
         output_progress: u64,
@@ -104,24 +108,7 @@ impl StopWatcher {
         if self.delivery_timer.poll(output_progress, cx).is_ready() {
             return Poll::Ready(StopReason::Idle);
         }
-
-        // A stalled delivery is no idle stream: its peer may yet recover within the grace period.
-        self.poll_closing(None, cx).map(|()| StopReason::Closing)
-    }
-
-    /// Resolves when the stream must be stopped so that its service can close. An active stream has
-    /// 90 % of the grace period to finish. An idle stream, such as one waiting for updates, is
-    /// stopped sooner.
-    fn poll_closing(&mut self, progress: Option<u64>, cx: &mut TaskContext<'_>) -> Poll<()> {
-        if self.grace_timer.is_none() {
-            ready!(self.closed.poll_unpin(cx));
-        }
-        let grace_timer =
-            self.grace_timer.get_or_insert_with(|| Box::pin(sleep(self.grace / 10 * 9)));
-        match (grace_timer.as_mut().poll(cx), progress) {
-            (Poll::Pending, Some(progress)) => self.closing_idle_timer.poll(progress, cx),
-            (polled, _) => polled,
-        }
+        self.poll_aborted(cx)
     }
 }
 

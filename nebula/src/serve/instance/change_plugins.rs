@@ -15,7 +15,7 @@ use nebula_util::discard::Discard as _;
 use tokio::sync::OwnedMutexGuard;
 
 use super::installed_plugin::InstalledPlugin;
-use super::retire::{Requester, Retirement};
+use super::retire::Requester;
 use super::{Instance, PluginSet, ServiceError};
 use crate::serve::plugin::erased::{ErasedPlugin, HostedPlugin};
 use crate::serve::plugin::{Hooks, KEYED_PLUGIN, MAX_PLUGINS};
@@ -116,7 +116,7 @@ impl Instance {
         {
             let mut plugin_set = self.plugin_set.lock();
             plugin_set.entries = entries.clone();
-            plugin_set.retiring = obsolete.clone();
+            plugin_set.retiring.extend_from_slice(&obsolete);
         }
         self.close_until_ready(&new);
         self.set_chain(&entries);
@@ -140,17 +140,6 @@ impl Instance {
         Ok(())
     }
 
-    /// Drains and stops plugins that have left the chain, and then releases the change lock.
-    async fn retire(
-        self: Arc<Self>,
-        entries: Vec<Arc<InstalledPlugin>>,
-        _change_guard: OwnedMutexGuard<()>,
-    ) {
-        Retirement::new(&self, &entries).drain().await;
-        self.stop_plugins(&entries, HOOK_TIMEOUT).await;
-        self.plugin_set.lock().retiring.clear();
-    }
-
     /// Restarts a single plugin. A no-op if the plugin is not started. If the restart fails, no
     /// call is admitted until the whole service has restarted.
     pub(super) async fn restart_plugin(self: Arc<Self>, name: String) -> Result<(), ServiceError> {
@@ -158,7 +147,8 @@ impl Instance {
         let PluginSet { entries, reporter, .. } = self.plugin_set.lock().clone();
         let entry = find_entry(&entries, &name)?;
         let Some(reporter) = reporter.filter(|_| entry.is_started()) else { return Ok(()) };
-        let restart_guard = self.begin_restart(std::slice::from_ref(entry), &reporter).await;
+        let closed = self.begin_restart(std::slice::from_ref(entry), &reporter).await;
+        let restart_guard = closed.inspect_err(|_| self.resume())?;
         restart_guard.restart(entry).await?;
         restart_guard.resume();
         drop(change_guard);
@@ -202,6 +192,12 @@ impl Instance {
         let meanwhile =
             if needs_readiness_check { Meanwhile::NotReady } else { Meanwhile::Unchanged };
         self.lifecycle().refresh(meanwhile).await.discard("the service has stopped");
+
+        // Local callers have waited for this result.
+        if needs_readiness_check {
+            self.core().set_awaits_readiness(false);
+            self.notify_node();
+        }
     }
 
     /// Checks readiness again if there are plugins whose readiness is unknown.

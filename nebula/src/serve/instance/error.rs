@@ -95,8 +95,9 @@ pub enum ServiceError {
         /// The error message of the plugin.
         message: String,
     },
-    /// A plugin failed to start after it was stopped for a restart. The service has failed and is
-    /// restarted automatically. Its plugins and its configuration are unchanged.
+    /// A plugin failed to start after it was stopped for a restart, or calls kept it from the restart
+    /// that a rollback needs. The service has failed and is restarted automatically. Its plugins and
+    /// its configuration are unchanged.
     #[error("cannot restart plugin `{name}`, so the service has failed: {message}")]
     NotRestarted {
         /// The plugin.
@@ -104,6 +105,12 @@ pub enum ServiceError {
         /// The error message of the plugin.
         message: String,
     },
+    /// The service has stopped, but has aborted this many streams that were still open.
+    #[error(
+        "the service has stopped, but aborted open streams: {0}; end them when `cx.closing()` \
+         resolves, or increase the grace period with `.grace(..)`"
+    )]
+    StreamsAborted(usize),
     /// The node's [access policy](crate::guide::policy) does not let it serve the service.
     #[error("{0}")]
     Denied(Box<str>),

@@ -31,21 +31,23 @@ use crate::serve::supervisor::lifecycle::{
 ///
 /// # Retiring a plugin
 ///
-/// A plugin that is removed, replaced or restarted stops as it would with its service: after the
-/// calls that pass through its `before`, `around` or `after` hook have finished, and
-/// [`Plugin::drained`] has succeeded. Both together get the grace period. Calls that outlast it, such
-/// as an endless stream, are not aborted, and reach the plugin after its stop. No call is waited for
-/// if the plugin has neither children nor a `stop` or `drained` hook. Later changes wait their turn.
+/// A plugin that is removed or replaced stops after the calls that pass through its `before`,
+/// `around` or `after` hook have finished, and [`Plugin::drained`] has succeeded. The operation waits
+/// for the grace period at most. If calls outlast that, it returns, and the plugin stops after them,
+/// or with its service. No call is waited for if the plugin has neither children nor a `stop` or
+/// `drained` hook. Later changes wait their turn.
 ///
-/// A restart skips `drained`, and waits for a moment without calls. It rejects remote calls for a
-/// second at a time to get one. If a steady load leaves no such moment in the grace period, the plugin
-/// restarts under its calls.
+/// A restart closes the service, waits for those calls, stops and starts the plugin, and reopens the
+/// service. It skips `drained`. New calls fail over or wait, except the local calls that a handler
+/// makes directly to its own service. If calls outlast the grace period, the service reopens
+/// unchanged, and the restart fails. Neither operation aborts a stream, but
+/// [`Context::closing`](crate::Context::closing) asks it to end.
 ///
 /// A method may change its own service. If a handler removes or replaces a plugin that has calls in
 /// flight, the operation returns once new calls bypass the plugin, which stops after those calls.
-/// Otherwise the operation does not wait for the handler's own call, and waits for others for at most
-/// half of the handler's remaining time. A spawned task is no handler: if a call waits for such a
-/// task, the operation waits until that call times out.
+/// A restart does not wait for the handler's own call, and waits for others for at most half of the
+/// handler's remaining time. A spawned task is no handler: if a call waits for such a task, the
+/// operation waits until that call times out.
 #[derive(Clone)]
 pub struct ServiceHandle {
     pub(super) instance: Arc<Instance>,
@@ -150,8 +152,8 @@ impl ServiceHandle {
         self.set_admin(DesiredState::Active, reason).await
     }
 
-    /// Pauses the service: calls are rejected as not executed, but its plugins and tasks keep
-    /// running.
+    /// Pauses the service: calls are rejected as not executed, but its plugins, tasks and open
+    /// streams keep running.
     ///
     /// # Errors
     ///
@@ -165,21 +167,24 @@ impl ServiceHandle {
         self.set_admin(DesiredState::Paused, reason).await
     }
 
-    /// Stops the service's plugins and tasks. The service can be activated again.
+    /// Drains the service for its grace period, and stops its plugins and tasks. The service can be
+    /// activated again.
     ///
     /// # Errors
     ///
-    /// As [`activate`](Self::activate).
+    /// As [`activate`](Self::activate), and [`ServiceError::StreamsAborted`].
     ///
     /// # Cancel safety
     ///
     /// A change that has begun completes even if the future is dropped.
     pub async fn deactivate(&self, reason: impl Into<Arc<str>>) -> Result<(), ServiceError> {
-        self.set_admin(DesiredState::Inactive, reason).await
+        self.set_admin(DesiredState::Inactive, reason).await?;
+        self.instance.check_aborted_streams()
     }
 
     /// Withdraws the service, rejects new calls as not executed, and waits until in-flight calls
-    /// and the work of plugins have finished. [`activate`](Self::activate) reverts this.
+    /// and the work of plugins have finished. It aborts nothing. [`activate`](Self::activate)
+    /// reverts this.
     ///
     /// # Errors
     ///
@@ -205,15 +210,16 @@ impl ServiceHandle {
     /// service with this name, its initial plugins are not dropped until the node is, so put values
     /// that must be dropped with the service into its [`extensions`](Self::extensions).
     ///
-    /// Returns `Ok` even if the grace period was too short. The warning `stopped with work left`
-    /// then logs the number of unfinished calls or the plugins with unfinished work. In-flight
-    /// calls are not aborted: they finish with the implementation they started with, although the
-    /// tasks of the service have stopped and a new service of the same name may have started. To
-    /// make sure that no work is left, call [`drain`](Self::drain) until it returns `Ok`.
+    /// Streams that outlast the grace period are aborted. Other calls are not: they finish with the
+    /// implementation they started with, although the tasks of the service have stopped and a new
+    /// service of the same name may have started. A warning logs those calls and the plugins with
+    /// unfinished work. To make sure that no work is left, call [`drain`](Self::drain) until it
+    /// returns `Ok`.
     ///
     /// # Errors
     ///
-    /// The service has been stopped before, or this is called in one of its own hooks.
+    /// The service has been stopped before, or this is called in one of its own hooks. After
+    /// [`ServiceError::StreamsAborted`], the service has stopped anyway.
     ///
     /// # Cancel safety
     ///
@@ -235,7 +241,8 @@ impl ServiceHandle {
         Box::pin(self.spawn_change(|instance, _| async move {
             let stopped = instance.lifecycle().stop("stop").await;
             instance.remove_from_node().await;
-            Ok(stopped?)
+            stopped?;
+            instance.check_aborted_streams()
         }))
     }
 
@@ -267,6 +274,7 @@ impl ServiceHandle {
     /// A key is unknown, a value is invalid, or a plugin rejects the values. Calls and watchers
     /// have then not seen them, unless [`ServiceError::Plugin`] reports a rollback. If that restarts
     /// further plugins, it waits for their calls again, for up to another grace period.
+    /// [`LifecycleError::NotDrained`] if calls keep a plugin from [restarting](Self::restart_plugin).
     ///
     /// # Cancel safety
     ///
@@ -372,14 +380,14 @@ impl ServiceHandle {
 
     /// Restarts one plugin with its children, and nothing else.
     ///
-    /// If calls pass through the plugin, the restart [waits for them](Self#retiring-a-plugin). New
-    /// calls are then rejected as not executed while the plugin stops and starts, and clients try other
-    /// nodes. If the plugin has a readiness hook, no call is admitted before the hook has returned.
+    /// If calls pass through the plugin, the service [closes and drains](Self#retiring-a-plugin)
+    /// first. Until it reopens, local and remote calls try other nodes, or wait. If the plugin has a
+    /// readiness hook, no call is admitted before the hook has returned.
     ///
     /// # Errors
     ///
-    /// There is no plugin of this name, or the plugin fails to start, in which case the service has
-    /// failed.
+    /// There is no plugin of this name, or calls outlast the grace period
+    /// ([`LifecycleError::NotDrained`]). If the plugin fails to start, the service has failed.
     ///
     /// # Cancel safety
     ///

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, OnceLock};
 use std::time::SystemTime;
 
@@ -251,6 +251,7 @@ impl Service {
             removed: AtomicBool::new(false),
             needs_readiness_check: AtomicBool::new(false),
             is_withdrawal_pending: Mutex::new(false),
+            aborted_streams: AtomicUsize::new(0),
             resync: Mutex::default(),
         })
     }

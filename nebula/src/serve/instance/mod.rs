@@ -31,8 +31,8 @@ pub(crate) mod withdrawal;
 
 use std::any::Any;
 use std::fmt;
-use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
@@ -91,6 +91,8 @@ pub(crate) struct Instance {
     needs_readiness_check: AtomicBool,
     /// A withdrawal has begun, but the service is still listed. Locked while the listing changes.
     is_withdrawal_pending: Mutex<bool>,
+    /// The number of streams that the latest stop has aborted, until a handle reports them.
+    aborted_streams: AtomicUsize,
     /// Set while a plugin has the hook `resync`.
     resync: Mutex<Option<resync::Resync>>,
 }
@@ -183,6 +185,7 @@ impl Instance {
     /// must already be started. [`recheck_readiness`](Self::recheck_readiness) calls the hooks later.
     fn close_until_ready(&self, entries: &[Arc<InstalledPlugin>]) {
         if any_has_hook(entries, &[Hooks::READY, Hooks::RESYNC]) {
+            self.core().set_awaits_readiness(true);
             self.needs_readiness_check.store(true, SeqCst);
             self.core().close();
         }
@@ -283,6 +286,7 @@ impl ManagedService for Instance {
                 self.core().close();
                 self.continue_withdrawal();
             }
+            self.abort_streams().await;
 
             let _guard = self.change_lock.lock().await;
             self.plugin_set.lock().reporter = None;
@@ -293,7 +297,8 @@ impl ManagedService for Instance {
                 self.node.upgrade().filter(|node| node.services.is_closed() && self.is_internal());
             let extra_time = node.map_or(Duration::ZERO, |node| node.grace);
             let timeout = timeout.saturating_add(extra_time);
-            self.stop_plugins(&self.entries(), timeout).await;
+            let PluginSet { entries, retiring, .. } = self.plugin_set.lock().clone();
+            self.stop_plugins(&[retiring, entries].concat(), timeout).await;
         }
         .boxed()
     }
@@ -371,24 +376,5 @@ impl ManagedService for Instance {
     fn load(&self) -> Load {
         let queued = self.core().queued();
         Load { running: self.core().load().saturating_sub(queued), queued }
-    }
-}
-
-impl Instance {
-    /// Advertises or withdraws the service in the cluster.
-    fn set_advertised(&self, is_advertised: bool) {
-        let Some(node) = self.node.upgrade() else { return };
-        // A draining node has withdrawn all its services.
-        if !self.global || node.mesh.is_draining() {
-            return;
-        }
-        if let Err(error) = node.mesh.set_advertised(&self.name, is_advertised) {
-            tracing::error!(
-                target: "nebula::service::instance",
-                service = %self.name,
-                %error,
-                "cannot announce or withdraw a service"
-            );
-        }
     }
 }

@@ -9,6 +9,7 @@
 use std::sync::Arc;
 
 use crate::serve::settings::{ConfigChange, ConfigPlan, Patch, SectionId};
+use crate::serve::supervisor::lifecycle::LifecycleError;
 use crate::serve::supervisor::lifecycle::managed::{FailureReporter, SERVICE};
 
 use super::change_plugins::HOOK_TIMEOUT;
@@ -81,7 +82,15 @@ impl Instance {
 
         // Commit, once the calls of the plugins that restart have drained.
         let restarts = with_progress(&updates, Progress::AwaitsRestart);
-        let restart_guard = self.begin_restart(&restarts, &reporter).await;
+        let restart_guard = match self.begin_restart(&restarts, &reporter).await {
+            Ok(restart_guard) => restart_guard,
+            Err(not_drained) => {
+                self.resume();
+                end_proposals(&updates);
+                self.revert(&updates, &reporter).await?;
+                return Err(not_drained.into());
+            }
+        };
         self.config.commit(&plan);
         end_proposals(&updates);
 
@@ -158,7 +167,11 @@ impl Instance {
             }
         }
 
-        let restart_guard = self.begin_restart(&restarts, reporter).await;
+        // Without that restart, a plugin would keep running with a rejected configuration.
+        let restart_guard = self.begin_restart(&restarts, reporter).await.map_err(|error| {
+            let name = restarts.first().map(|entry| entry.name().to_string()).unwrap_or_default();
+            self.fail_restart(reporter, name, error.to_string())
+        })?;
         for Update { entry, progress } in updates {
             let needs_restart = restarts.iter().any(|other| Arc::ptr_eq(other, entry));
             if needs_restart || *progress == Progress::Restarted {
@@ -211,18 +224,17 @@ pub(super) struct PluginRestartGuard<'h> {
 }
 
 impl Instance {
-    /// Waits for the calls of these plugins. The caller must hold the change lock.
+    /// Closes the service, and waits for the calls of these plugins. The caller must hold the change
+    /// lock. If calls outlast the grace period, it must resume the service or fail it.
     pub(super) async fn begin_restart<'h>(
         &'h self,
         entries: &'h [Arc<InstalledPlugin>],
         reporter: &'h FailureReporter,
-    ) -> PluginRestartGuard<'h> {
-        let guard = PluginRestartGuard { instance: self, entries, reporter, is_complete: false };
-
+    ) -> Result<PluginRestartGuard<'h>, LifecycleError> {
         if entries.iter().any(|entry| entry.has_call_hooks()) {
-            Retirement::new(self, entries).suspend_service().await;
+            Retirement::new(self, entries).close_service().await?;
         }
-        guard
+        Ok(PluginRestartGuard { instance: self, entries, reporter, is_complete: false })
     }
 
     /// Marks the service as failed, because a stopped plugin did not restart.
@@ -230,8 +242,19 @@ impl Instance {
         // Plugins that are added from now on are not started until the service restarts, which
         // happens before calls pass through them.
         self.plugin_set.lock().reporter = None;
-        self.core().suspend();
+        self.core().fail_restart();
         reporter.failed(component, message);
+    }
+
+    /// Fails the service because of the plugin of this name, and returns the error.
+    fn fail_restart(
+        &self,
+        reporter: &FailureReporter,
+        name: String,
+        message: String,
+    ) -> ServiceError {
+        self.fail_service(reporter, &format!("the plugin `{name}`"), &message);
+        ServiceError::NotRestarted { name, message }
     }
 }
 
@@ -240,10 +263,9 @@ impl PluginRestartGuard<'_> {
     pub(super) async fn restart(&self, entry: &Arc<InstalledPlugin>) -> Result<(), ServiceError> {
         let Self { instance, reporter, .. } = self;
         instance.stop_plugins(std::slice::from_ref(entry), HOOK_TIMEOUT).await;
-        instance.start_plugin(entry, reporter).await.map_err(|message| {
-            instance.fail_service(reporter, &format!("the plugin `{}`", entry.name()), &message);
-            ServiceError::NotRestarted { name: entry.name().to_string(), message }
-        })
+        let started = instance.start_plugin(entry, reporter).await;
+        started
+            .map_err(|message| instance.fail_restart(reporter, entry.name().to_string(), message))
     }
 
     /// Ends the restart after all plugins have started.

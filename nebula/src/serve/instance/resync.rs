@@ -218,7 +218,7 @@ impl Instance {
             });
         };
 
-        // The readiness check now fails. That withdraws the service, and so stops its streams.
+        // The readiness check now fails. That withdraws the service, and asks its streams to end.
         self.lifecycle().refresh(Meanwhile::Unchanged).await.discard("the service has stopped");
 
         // Join before loading. If the other providers first saw this node when it already serves,
@@ -237,7 +237,15 @@ impl Instance {
                 sleep(ANNOUNCE_INTERVAL).await;
             }
         };
-        tokio::join!(announce(mesh, freshness), inherit_leases);
+
+        // The hooks wait for all calls, and a stream has no deadline.
+        let end_streams = async {
+            let core = self.core();
+            if timeout(core.grace(), core.streams_ended()).await.is_err() {
+                core.abort_streams().await;
+            }
+        };
+        tokio::join!(announce(mesh, freshness), inherit_leases, end_streams);
 
         let mut backoff = RETRY_BACKOFF;
         while let Err(reason) = self.run_resync_hooks().await {

@@ -1,9 +1,12 @@
 //! Retires plugins: waits for their calls, polls their `drained` hooks, and then stops them.
 //!
 //! A service that stops waits for all its calls at its gates, and then takes the same two steps. A
-//! removal, a replacement or a restart waits only for the calls that pass through the plugin. These
-//! get 90 % of the grace period, so that an endless stream leaves time for the hooks. A restart does
-//! not poll `drained`.
+//! removal, a replacement or a restart waits only for the calls that pass through the plugin.
+//!
+//! Guarantee: such a change aborts no call, and stops no plugin under one, except under a handler
+//! that awaits a change itself. If calls outlast the grace period, a plugin that has left the chain
+//! stops after them in the background, and a restart is given up. A restart closes the service
+//! first, because a steady load leaves no moment without calls. It does not poll `drained`.
 //!
 //! A retirement holds the change lock, so changes stay in order, and a service stops after its
 //! retired plugins. A handler that waits for a change could therefore deadlock with a retirement.
@@ -14,9 +17,11 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, join_all};
+use tokio::sync::OwnedMutexGuard;
 use tokio::time::{Instant, sleep};
 
 use super::Instance;
+use super::change_plugins::HOOK_TIMEOUT;
 use super::installed_plugin::InstalledPlugin;
 use crate::contract::context::{OuterCall, current_service};
 use crate::serve::plugin::Hooks;
@@ -27,8 +32,8 @@ use crate::serve::supervisor::lifecycle::{
 
 /// A retirement polls the counters, so that a call does not pay for a notification.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// How long a restart rejects remote calls at a time. Their callers wait or try another provider.
-const QUIESCE_TIME: Duration = Duration::from_secs(1);
+/// The same for calls that have outlasted the grace period, and may run for days.
+const OVERDUE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A handler that awaits a change of the service.
 pub(super) struct WaitingHandler {
@@ -96,6 +101,37 @@ impl Instance {
         }
         self.plugin_set.lock().stopping = None;
     }
+
+    /// Drains and stops plugins that have left the chain, and then releases the change lock.
+    pub(super) async fn retire(
+        self: Arc<Self>,
+        entries: Vec<Arc<InstalledPlugin>>,
+        _change_guard: OwnedMutexGuard<()>,
+    ) {
+        let retirement = Retirement::new(&self, &entries);
+        if retirement.finish_calls().await {
+            return retirement.stop_when_drained().await;
+        }
+
+        tracing::warn!(
+            target: "nebula::service::instance::installed_plugin",
+            service = %self.name,
+            plugins = ?retirement.names(),
+            "retired plugins keep running until their last call has finished"
+        );
+        tokio::spawn(self.retire_after_calls(entries).boxed());
+    }
+
+    /// Waits without the change lock, so that an endless stream does not block later changes. If the
+    /// service stops first, it stops the plugins itself.
+    async fn retire_after_calls(self: Arc<Self>, entries: Vec<Arc<InstalledPlugin>>) {
+        while entries.iter().any(|entry| entry.is_started() && entry.in_flight.calls() > 0) {
+            sleep(OVERDUE_POLL_INTERVAL).await;
+        }
+
+        let Ok(_change_guard) = self.lock_changes().await else { return };
+        Retirement::new(&self, &entries).stop_when_drained().await;
+    }
 }
 
 /// The wait that precedes the stop of some plugins of a running service.
@@ -111,93 +147,90 @@ impl<'a> Retirement<'a> {
         Self { instance, entries, started_at: Instant::now() }
     }
 
-    /// Waits for a moment without calls, and suspends the service, for plugins that stay in its chain.
+    /// Closes the service, and waits for the calls of plugins that stay in its chain. The caller must
+    /// resume the service, also after an error.
     ///
     /// This skips the `drained` hooks, because the service would be closed while they are polled,
     /// and its status gives a plugin no reason to finish its work.
-    pub(super) async fn suspend_service(self) {
-        self.quiesce_until_idle().await;
-        self.instance.core().suspend();
-        self.close_plugins();
+    pub(super) async fn close_service(self) -> Result<(), LifecycleError> {
+        let core = self.instance.core();
+        core.begin_restart();
+        self.wait_for_calls().await?;
 
-        // A call may have begun on another thread in between.
-        self.wait_for_calls(QUIESCE_TIME, Duration::ZERO).await;
-        self.warn_of_unfinished_work(Vec::new());
+        // A call that had found the service open may have begun on another thread since.
+        core.suspend();
+        self.set_plugins_closed(true);
+        self.wait_for_calls().await.inspect_err(|_| self.set_plugins_closed(false))
     }
 
-    fn close_plugins(&self) {
-        self.entries.iter().for_each(|entry| entry.in_flight.set_closed(true));
-    }
-
-    /// Rejects remote calls periodically, because a steady load leaves no moment without calls.
-    async fn quiesce_until_idle(&self) {
-        // Unlike other calls, a stream has no deadline, so the service stays open meanwhile.
-        let has_streams = || self.entries.iter().any(|entry| entry.in_flight.streams() > 0);
-        self.wait_while(|| has_streams() && self.calls() > 0, QUIESCE_TIME).await;
-
-        // Nor may a slow call close the service until it ends.
-        loop {
-            self.instance.core().quiesce();
-            self.wait_for_calls(QUIESCE_TIME, Duration::ZERO).await;
-            if self.calls() == 0 || !self.has_time(Duration::ZERO) {
-                return;
-            }
-
-            self.instance.resume();
-            self.wait_for_calls(3 * QUIESCE_TIME, QUIESCE_TIME).await;
+    /// Waits for the calls of plugins that have left the chain, and returns whether none is left.
+    async fn finish_calls(&self) -> bool {
+        self.set_plugins_closed(true);
+        if self.entries.iter().any(|entry| entry.in_flight.streams() > 0) {
+            self.instance.core().ask_streams_to_end();
         }
+
+        // The wait skips the handlers that await a change, but these may use the plugins too.
+        self.wait_for_calls().await.is_ok() && (self.own_handlers() == 0 || self.calls() == 0)
     }
 
-    /// Waits for the calls and the `drained` hooks of plugins that have left the chain.
-    pub(super) async fn drain(self) {
-        self.close_plugins();
-        self.wait_while(|| self.calls() > 0, Duration::ZERO).await;
-
-        let time_left = || self.time_limit().saturating_sub(self.started_at.elapsed());
+    /// Polls the `drained` hooks of plugins without calls, and then stops the plugins.
+    async fn stop_when_drained(&self) {
         let check = |timeout| {
             let started = self.entries.iter().filter(|entry| entry.is_started());
             self.instance.undrained(started.cloned().collect(), timeout)
         };
-        let undrained = poll_drain_hooks(time_left, check).await.err().unwrap_or_default();
-        self.warn_of_unfinished_work(undrained);
-    }
-
-    fn warn_of_unfinished_work(&self, mut unfinished: Vec<NotReady>) {
-        if let calls @ 1.. = self.calls() {
-            unfinished.push(NotReady::new("calls", format!("{calls} running")));
-        }
-
-        if !unfinished.is_empty() {
+        if let Err(undrained) = poll_drain_hooks(|| self.time_left(), check).await {
             tracing::warn!(
                 target: "nebula::service::instance::installed_plugin",
                 service = %self.instance.name,
-                plugins = ?Vec::from_iter(self.entries.iter().map(|entry| entry.name())),
-                error = %LifecycleError::NotDrained(unfinished),
+                plugins = ?self.names(),
+                error = %LifecycleError::NotDrained(undrained),
                 "stopping plugins with unfinished work"
             );
         }
+
+        self.instance.stop_plugins(self.entries, HOOK_TIMEOUT).await;
+        let mut plugin_set = self.instance.plugin_set.lock();
+        plugin_set
+            .retiring
+            .retain(|other| !self.entries.iter().any(|entry| Arc::ptr_eq(entry, other)));
     }
 
-    /// Waits at most until `margin` before the end of the time for calls.
-    async fn wait_while(&self, is_busy: impl Fn() -> bool, margin: Duration) {
-        while is_busy() && self.has_time(margin) {
+    fn names(&self) -> Vec<&Arc<str>> {
+        self.entries.iter().map(|entry| entry.name()).collect()
+    }
+
+    fn set_plugins_closed(&self, is_closed: bool) {
+        self.entries.iter().for_each(|entry| entry.in_flight.set_closed(is_closed));
+    }
+
+    /// Waits for the calls in flight that do not wait for this retirement themselves.
+    async fn wait_for_calls(&self) -> Result<(), LifecycleError> {
+        loop {
+            let calls = self.calls().saturating_sub(self.own_handlers());
+            if calls == 0 {
+                return Ok(());
+            }
+            if self.time_left().is_zero() {
+                let calls = NotReady::new("calls", format!("{calls} running"));
+                return Err(LifecycleError::NotDrained(vec![calls]));
+            }
             sleep(POLL_INTERVAL).await;
         }
     }
 
-    async fn wait_for_calls(&self, timeout: Duration, margin: Duration) {
-        let deadline = Instant::now() + timeout;
-        self.wait_while(|| self.calls() > 0 && Instant::now() < deadline, margin).await;
-    }
-
-    fn has_time(&self, margin: Duration) -> bool {
-        self.started_at.elapsed() + margin < self.time_limit() / 10 * 9
-    }
-
-    /// The calls in flight that do not wait for this retirement themselves.
     fn calls(&self) -> usize {
-        let calls = self.entries.iter().map(|entry| entry.in_flight.calls()).max().unwrap_or(0);
-        calls.saturating_sub(self.handlers().iter().filter(|handler| handler.is_own).count())
+        self.entries.iter().map(|entry| entry.in_flight.calls()).max().unwrap_or(0)
+    }
+
+    /// The number of the service's own handlers that await a change.
+    fn own_handlers(&self) -> usize {
+        self.handlers().iter().filter(|handler| handler.is_own).count()
+    }
+
+    fn time_left(&self) -> Duration {
+        self.time_limit().saturating_sub(self.started_at.elapsed())
     }
 
     fn handlers(&self) -> Vec<Arc<WaitingHandler>> {

@@ -1,11 +1,14 @@
-//! Advertises a service, and withdraws it.
+//! Advertises a service, withdraws it, and aborts the streams that outlast its stop.
 //!
 //! A withdrawal closes the service and removes it from the directory. A service with a
 //! [`WithdrawalHook`] delays both while only this node can run the calls for which its running
 //! methods wait. Meanwhile, it must reject all other calls itself. Exclusive keyed services have
 //! such a hook.
 
-use super::{Instance, ServiceHandle};
+use std::sync::atomic::Ordering::SeqCst;
+
+use super::{Instance, ServiceError, ServiceHandle};
+use crate::contract::info::is_internal_service;
 
 /// An extension of a service. Makes the service reject new work, and returns whether it must stay
 /// reachable. Once that ends, the service calls [`ServiceHandle::continue_withdrawal`].
@@ -75,6 +78,43 @@ impl Instance {
         drop(is_pending);
         self.notify_node();
         true
+    }
+
+    /// Advertises or withdraws the service in the cluster.
+    pub(super) fn set_advertised(&self, is_advertised: bool) {
+        let Some(node) = self.node.upgrade() else { return };
+        // A draining node has withdrawn all its services.
+        if !self.global || node.mesh.is_draining() {
+            return;
+        }
+        if let Err(error) = node.mesh.set_advertised(&self.name, is_advertised) {
+            tracing::error!(
+                target: "nebula::service::instance",
+                service = %self.name,
+                %error,
+                "cannot announce or withdraw a service"
+            );
+        }
+    }
+
+    /// Aborts the streams that are still open when the plugins must stop, and records them for the
+    /// result of the stop or of the node's shutdown.
+    pub(super) async fn abort_streams(&self) {
+        let count = self.core().abort_streams().await;
+        self.aborted_streams.store(count, SeqCst);
+        if let Some(node) = self.node.upgrade().filter(|node| node.services.is_closed())
+            && !is_internal_service(&self.name)
+        {
+            node.unfinished.report_aborted_streams(&self.name, count);
+        }
+    }
+
+    /// Fails if the latest stop has aborted streams that no earlier call has reported.
+    pub(super) fn check_aborted_streams(&self) -> Result<(), ServiceError> {
+        match self.aborted_streams.swap(0, SeqCst) {
+            0 => Ok(()),
+            count => Err(ServiceError::StreamsAborted(count)),
+        }
     }
 }
 

@@ -136,9 +136,9 @@ pub trait Plugin: Send + Sync + 'static {
     /// Stops the plugin, before the plugins inside it.
     ///
     /// Called once for each successful start: after the calls that pass through the plugin have
-    /// finished and [`drained`](Self::drained) has succeeded, or else after the grace period. Only
-    /// a failed service stops its plugins immediately, and the restart of a single plugin skips
-    /// `drained`. The children are stopped afterwards.
+    /// finished and [`drained`](Self::drained) has succeeded. A service that stops waits for that
+    /// only during the grace period, and a failed one not at all; both abort their streams first.
+    /// The restart of a single plugin skips `drained`. The children are stopped afterwards.
     ///
     /// A shutdown also waits for the stragglers of a quorum call in this hook, and fails if they
     /// outlast the grace period. So give such a call a short timeout.
@@ -228,7 +228,8 @@ pub trait Plugin: Send + Sync + 'static {
     ///   three nodes, or over a third of all, were lost within a minute: it may have completed calls
     ///   behind a partition before its crash. Nodes that get a new key at each start avoid that.
     /// - Only calls of the service are covered, so read the state through a client. A stream that
-    ///   is open continues for the grace period, and [`Cache`](crate::plugins::Cache) keeps its
+    ///   is open delays the hook for the grace period and is then aborted, unless it ends on
+    ///   [`Context::closing`](crate::Context::closing). [`Cache`](crate::plugins::Cache) keeps its
     ///   replies. For other state, see [`NodeEvent::Rejoined`](crate::nodes::NodeEvent::Rejoined).
     /// - The hook waits for earlier calls, which could store old state. A local call runs only while
     ///   its caller polls it, so one that is parked keeps the provider closed, as `nebula doctor`
@@ -340,8 +341,8 @@ pub trait Plugin: Send + Sync + 'static {
 pub enum Updated {
     /// The plugin continues with the new configuration.
     Kept,
-    /// Only this plugin is restarted. If it has call hooks, no call starts during the restart:
-    /// calls are rejected as not executed, and are retried on other nodes. See
+    /// Only this plugin is restarted. If it has call hooks, the service closes and drains first,
+    /// and new calls try other nodes or wait. See
     /// [`restart_plugin`](crate::ServiceHandle::restart_plugin).
     Restart,
 }

@@ -39,7 +39,7 @@ impl StreamingCall {
             } else if polled.is_ready() {
                 polled.map(Err)
             } else {
-                self.poll_stop(None, cx).map(|error| Err(Err(error)))
+                self.stop.poll_opening(cx).map(|reason| Err(Err(self.record_stop(reason))))
             }
         });
         let polled = match stream_opened.await {
@@ -60,8 +60,8 @@ impl StreamingCall {
         }
     }
 
-    fn poll_stop(&mut self, sent: Option<u64>, cx: &mut TaskContext<'_>) -> Poll<HandlerError> {
-        self.stop.poll(sent, cx).map(|reason| self.record_stop(reason))
+    fn poll_aborted(&mut self, cx: &mut TaskContext<'_>) -> Poll<HandlerError> {
+        self.stop.poll_aborted(cx).map(|reason| self.record_stop(reason))
     }
 
     /// Records why the handler was stopped, and returns a placeholder error. The caller receives
@@ -105,10 +105,10 @@ impl StreamingCall {
                     Poll::Pending => {}
                 }
                 drop(encoded);
-                return self.poll_stop(Some(writer.progress()), cx).map(Err);
+                return self.poll_aborted(cx).map(Err);
             }
             cx.waker().wake_by_ref();
-            self.poll_stop(Some(writer.progress()), cx).map(Err)
+            self.poll_aborted(cx).map(Err)
         })
         .await
     }

@@ -309,7 +309,9 @@ async fn unread_stream_delays_a_load_only_for_the_grace_period() {
 
         plane.database.store(7, SeqCst);
         advance(4 * SECOND).await;
+        let began = Instant::now();
         assert_eq!(read(&plane.web, pod).await, 7, "local: {is_local}");
+        assert!((10 * SECOND..20 * SECOND).contains(&began.elapsed()), "{:?}", began.elapsed());
     }
 }
 

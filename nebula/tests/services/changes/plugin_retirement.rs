@@ -1,5 +1,6 @@
 //! A plugin that is removed, replaced or restarted outlives its calls.
 
+use std::assert_matches;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::SeqCst};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -9,7 +10,8 @@ use futures_util::{StreamExt as _, stream};
 use nebula::config::Schema;
 use nebula::plugin::{Finished, Host, Inbound, Plugin, Refusal, Updated};
 use nebula::prelude::*;
-use nebula::{Children, Restart, Service, ServiceHandle};
+use nebula::server::LifecycleError;
+use nebula::{Children, Restart, Service, ServiceError, ServiceHandle};
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
@@ -33,14 +35,17 @@ const CHANGES: [Change; 4] =
 
 impl Change {
     async fn apply(self, service: &ServiceHandle) {
+        self.try_apply(service).await.unwrap();
+    }
+
+    async fn try_apply(self, service: &ServiceHandle) -> Result<(), ServiceError> {
         let notes = Notes::clone(&service.extensions().get::<Notes>().unwrap());
-        let result = match self {
+        match self {
             Self::Remove => service.remove_plugin("Audit").await,
             Self::Replace => service.replace_plugin(Audit(notes)).await,
             Self::Restart => service.restart_plugin("Audit").await,
             Self::Reconfigure => service.reconfigure("plugins.Audit.size = 2").await,
-        };
-        result.unwrap();
+        }
     }
 
     /// The notes of `calls`, and then of the hooks with which this change stops the plugin.
@@ -61,7 +66,10 @@ trait Bank {
     #[api]
     async fn ticks(&self, count: usize) -> impl Stream<Item = ()> + Send;
     #[api]
-    async fn change(&self, changes: Vec<Change>);
+    async fn watch(&self, cx: &Context) -> impl Stream<Item = ()> + Send;
+    /// Returns whether all changes have succeeded.
+    #[api]
+    async fn change(&self, changes: Vec<Change>) -> bool;
 }
 
 #[derive(Default)]
@@ -81,10 +89,17 @@ impl Bank for Teller {
         stream::repeat(()).take(count).then(|()| sleep(MOMENT))
     }
 
-    async fn change(&self, changes: Vec<Change>) {
+    async fn watch(&self, cx: &Context) -> impl Stream<Item = ()> + Send {
+        stream::pending().take_until(cx.closing())
+    }
+
+    async fn change(&self, changes: Vec<Change>) -> bool {
         for change in changes {
-            change.apply(&self.0.get().unwrap().0).await;
+            if change.try_apply(&self.0.get().unwrap().0).await.is_err() {
+                return false;
+            }
         }
+        true
     }
 }
 
@@ -207,8 +222,8 @@ async fn plugin_stops_after_the_calls_of_an_actor() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn endless_stream_survives_and_costs_the_grace_period_but_no_call() {
-    for change in CHANGES {
+async fn removed_plugin_outlives_an_endless_stream_which_costs_no_call() {
+    for change in [Change::Remove, Change::Replace] {
         let branch = Branch::open().await;
         let stream = branch.begin_stream(usize::MAX).await;
         let began = Instant::now();
@@ -223,32 +238,78 @@ async fn endless_stream_survives_and_costs_the_grace_period_but_no_call() {
         };
 
         let (took, ()) = tokio::join!(changed, calls);
-        assert!(GRACE / 2 < took && took <= GRACE, "{change:?} took {took:?}");
-        let mut notes = branch.notes.take();
-        notes.retain(|note| note != "work");
-        assert_eq!(notes, change.notes_after(&[]), "{change:?}");
+        assert!((GRACE..GRACE + MOMENT).contains(&took), "{change:?} took {took:?}");
+        sleep(GRACE).await;
+        assert!(branch.notes.take().iter().all(|note| note == "work"), "{change:?}");
+        assert!(!stream.is_finished());
+
+        stream.abort();
+        sleep(SECOND).await;
+        assert_eq!(branch.notes.take(), change.notes_after(&["ticks"]), "{change:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn removed_plugin_with_an_endless_stream_stops_with_its_service() {
+    let branch = Branch::open().await;
+    let _stream = branch.begin_stream(usize::MAX).await;
+    Change::Remove.apply(&branch.service).await;
+
+    assert_matches!(branch.service.stop().await, Err(ServiceError::StreamsAborted(1)));
+    let mut notes = branch.notes.take();
+    notes.retain(|note| note != "drained");
+    assert_eq!(notes, ["ticks", "stop"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn restart_is_given_up_if_a_stream_outlasts_the_grace_period() {
+    for change in [Change::Restart, Change::Reconfigure] {
+        let branch = Branch::open().await;
+        let stream = branch.begin_stream(usize::MAX).await;
+        let began = Instant::now();
+
+        let error = change.try_apply(&branch.service).await.unwrap_err();
+        assert_matches!(error, ServiceError::Lifecycle(LifecycleError::NotDrained(_)));
+        assert!((GRACE..GRACE + MOMENT).contains(&began.elapsed()), "{change:?}");
+        assert_eq!(branch.service.plugin_config::<Buffer>("Audit").unwrap().size, 1);
+
+        branch.local.work(MOMENT).await.unwrap();
+        branch.remote.work(MOMENT).await.unwrap();
+        assert_eq!(branch.notes.take(), ["work", "work"], "{change:?}");
         assert!(!stream.is_finished());
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn restart_waits_for_a_slow_call_and_fails_no_other() {
+async fn stream_that_watches_for_the_closing_delays_no_change() {
+    for change in CHANGES {
+        let branch = Branch::open().await;
+        let stream = tokio::spawn(branch.remote.watch().await.unwrap().count());
+
+        timeout(SECOND, change.apply(&branch.service)).await.unwrap();
+        assert_eq!(branch.notes.take(), change.notes_after(&["watch"]), "{change:?}");
+        assert_eq!(stream.await.unwrap(), 0);
+
+        let mut reopened = branch.remote.watch().await.unwrap();
+        assert!(timeout(GRACE, reopened.next()).await.is_err(), "{change:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn restart_waits_for_a_slow_call_and_later_calls_wait_for_the_restart() {
     let branch = Branch::open().await;
-    let slow = branch.begin_work(4 * SECOND).await;
-    let calls = async {
-        while !slow.is_finished() {
-            branch.remote.work(MOMENT).timeout(2 * SECOND).await.unwrap();
-        }
-    };
-    let restart = async {
-        Change::Reconfigure.apply(&branch.service).await;
-        branch.notes.take()
+    branch.begin_work(2 * SECOND).await;
+    let call_later = async |client: &BankClient| {
+        sleep(MOMENT).await;
+        client.work(MOMENT).await.unwrap();
     };
 
-    let began = Instant::now();
-    let (notes, ()) = tokio::join!(restart, calls);
-    assert!(began.elapsed() >= 4 * SECOND - MOMENT);
-    assert!(notes.ends_with(&["work".into(), "stop".into()]), "{notes:?}");
+    tokio::join!(
+        Change::Reconfigure.apply(&branch.service),
+        call_later(&branch.local),
+        call_later(&branch.remote),
+    );
+    assert_eq!(branch.notes.take(), ["work", "stop", "work", "work"]);
 }
 
 /// Makes a call every `MOMENT` for longer than the grace period, and returns how many have failed.
@@ -367,7 +428,7 @@ async fn handler_that_changes_its_own_service_does_not_wait_for_itself() {
         for is_local in [true, false] {
             let branch = Branch::open().await;
             let client = if is_local { &branch.local } else { &branch.remote };
-            timeout(MOMENT, client.change(vec![change])).await.unwrap().unwrap();
+            assert!(timeout(MOMENT, client.change(vec![change])).await.unwrap().unwrap());
             sleep(MOMENT).await;
 
             let expected: &[&str] = match change {
@@ -384,11 +445,12 @@ async fn handler_replies_in_time_after_two_changes_under_an_endless_stream() {
     for change in CHANGES {
         let branch = Branch::open().await;
         let _stream = branch.begin_stream(usize::MAX).await;
-        branch.remote.change(vec![Change::Replace, change]).await.unwrap();
+        assert!(branch.remote.change(vec![Change::Replace, change]).await.unwrap());
 
         let branch = Branch::open().await;
         let _stream = branch.begin_stream(usize::MAX).await;
-        branch.remote.change(vec![change]).await.unwrap();
+        let leaves_chain = matches!(change, Change::Remove | Change::Replace);
+        assert_eq!(branch.remote.change(vec![change]).await.unwrap(), leaves_chain, "{change:?}");
     }
 }
 

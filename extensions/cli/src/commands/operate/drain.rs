@@ -121,8 +121,8 @@ async fn drain_one(
         let name = peer.name();
         let busy = join_limited(&busy, 8);
         let text = format!(
-            "{name} accepts no new calls, but {busy} still has work in flight; run the \
-             command again to keep waiting"
+            "{name} accepts no new calls, but {busy} still has work in flight, or is a singleton \
+             that has aborted a stream; run the command again to keep waiting"
         );
         return Err(CommandError::Failed(text));
     }

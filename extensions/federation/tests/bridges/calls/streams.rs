@@ -9,7 +9,7 @@ use macula::rpc::{self, Handler, HandlerError, HandlerFuture, Method};
 use nebula::extend::bridging::method_id;
 use nebula::prelude::*;
 use nebula::stream;
-use nebula_federation::Quota;
+use nebula_federation::{BridgeError, Quota};
 use tokio::time::{Instant, sleep};
 
 use crate::fixture::{SECOND, Shop, World, offered, until};
@@ -69,11 +69,26 @@ async fn stream_ends_with_an_error_when_a_bridge_stops_or_is_lost() {
             shop.world.kill_bridge(&shop.hq_bridges[0]);
         } else {
             let began = Instant::now();
-            shop.hq_bridges[0].shutdown().await.unwrap();
-            assert!(began.elapsed() < 3 * SECOND);
+            let error = shop.hq_bridges[0].shutdown().await.unwrap_err();
+            let BridgeError::CallsCutOff(grace) = error else { panic!("{error}") };
+            assert!((grace..grace + 5 * SECOND).contains(&began.elapsed()));
         }
         assert_eq!(pieces.next().await.unwrap().unwrap_err().executed(), Executed::Yes);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn stopping_bridge_waits_for_a_slow_stream() {
+    let shop = Shop::start(1).await;
+    let slow = stream::iter([0, 3, 3]).then(async |seconds: u64| {
+        sleep(SECOND * seconds as u32).await;
+        seconds
+    });
+    let doubled = shop.stock.double(slow).await.unwrap().try_collect::<Vec<_>>();
+
+    let (doubled, stopped) = tokio::join!(doubled, shop.hq_bridges[0].shutdown());
+    assert_eq!(doubled.unwrap(), [0, 6, 6]);
+    stopped.unwrap();
 }
 
 #[tokio::test(start_paused = true)]

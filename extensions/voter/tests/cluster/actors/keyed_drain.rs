@@ -21,9 +21,9 @@ trait Wallet {
     /// Works, and then calls the first key with the others.
     #[api]
     async fn pay(&mut self, work: Duration, keys: Vec<String>) -> Result<(), String>;
-    /// Never yields an item.
+    /// Yields no item, and ends when the service closes.
     #[api]
-    async fn watch(&self) -> impl Stream<Item = u32>;
+    async fn watch(&self, cx: &Context) -> impl Stream<Item = u32>;
 }
 
 struct Purse(Key);
@@ -40,8 +40,8 @@ impl Wallet for Purse {
         wallet.pay(ms(10), rest.to_vec()).await.map_err(|error| format!("{error:#}"))
     }
 
-    async fn watch(&self) -> impl Stream<Item = u32> {
-        nebula::stream::pending()
+    async fn watch(&self, cx: &Context) -> impl Stream<Item = u32> {
+        nebula::stream::StreamExt::take_until(nebula::stream::pending(), cx.closing())
     }
 }
 

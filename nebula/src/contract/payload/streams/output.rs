@@ -67,7 +67,7 @@ impl<S: ShapeOf<R>, R: Send + 'static> EncodeItems for HandlerItems<S, R> {
 /// The sink for the items of a handler, stored in the context of the call.
 pub(crate) struct HandlerOutput {
     reader: OutputReader,
-    sent: Arc<AtomicU64>,
+    sent: AtomicU64,
     errors: ItemErrors,
     /// The first item that is an error, for the record of work.
     pub(crate) first_error: Arc<OnceLock<ErrorSummary>>,
@@ -92,17 +92,17 @@ pub(crate) struct EncodedItems {
 }
 
 impl HandlerOutput {
-    /// Adds the sink to the context of an in-process call. Returns the counter of sent items and
-    /// the receiving end.
+    /// Adds the sink to the context of an in-process call. Returns the receiving end.
     pub(crate) fn for_local_caller(
         cx: &mut Context,
         errors: ItemErrors,
         is_pipelined: bool,
-    ) -> (Arc<AtomicU64>, oneshot::Receiver<Box<dyn EncodeItems>>) {
+    ) -> oneshot::Receiver<Box<dyn EncodeItems>> {
         let (sender, receiver) = oneshot::channel();
         let read_ahead = if is_pipelined { BIDIRECTIONAL_READ_AHEAD } else { READ_AHEAD };
         let reader = OutputReader::Local { reader: Mutex::new(Some(sender)), read_ahead };
-        (Self::add_to(cx, reader, errors), receiver)
+        Self::add_to(cx, reader, errors);
+        receiver
     }
 
     /// Adds the sink to the context of a remote call. Returns the buffer of items, which are
@@ -118,15 +118,9 @@ impl HandlerOutput {
         items
     }
 
-    fn add_to(cx: &mut Context, reader: OutputReader, errors: ItemErrors) -> Arc<AtomicU64> {
-        let sent = Arc::default();
-        cx.insert_extension(Self {
-            reader,
-            sent: Arc::clone(&sent),
-            errors,
-            first_error: Arc::default(),
-        });
-        sent
+    fn add_to(cx: &mut Context, reader: OutputReader, errors: ItemErrors) {
+        let sent = AtomicU64::new(0);
+        cx.insert_extension(Self { reader, sent, errors, first_error: Arc::default() });
     }
 
     #[inline]

@@ -322,8 +322,9 @@ pub enum LifecycleError {
     /// A newer request superseded this one before it completed. The last request wins.
     #[error("the request was superseded by a newer state change request")]
     Superseded,
-    /// These components still had work in flight at the timeout. The service keeps rejecting new
-    /// calls: drain it again, or stop it.
+    /// These components still had work in flight at the timeout. After a drain, the service keeps
+    /// rejecting new calls: drain it again, or stop it. After the restart of a plugin, it has
+    /// reopened unchanged.
     #[error("the service is not drained: {}", NotReady::list(.0))]
     NotDrained(Vec<NotReady>),
     /// The operation was called in a hook of the same service, where it would deadlock. Nothing was

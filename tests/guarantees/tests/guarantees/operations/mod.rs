@@ -68,6 +68,7 @@ pub(crate) const SCRIPTED_OPERATIONS: &[Operation] = &[
     calls::LONG_UNARY,
     calls::LONG_IDEMPOTENT,
     calls::LEAF_LOOKUP,
+    streams::SLOW_STREAM,
     streams::LONG_UPLOAD,
     streams::STALLED_UPLOAD,
     actors::wallets::ORDERED_CASTS,

@@ -14,10 +14,20 @@ use crate::workload::{Caller, Ticket, Workload};
 const CONTRACT: Contract = Contract { items: &ITEMS, ..Contract::CALL };
 /// Shorter than the `idle` of an upload.
 const LATE_START: Duration = ms(2500);
+/// Shorter than the `idle` of a download.
+const SLOW_ITEM_TIME: Duration = ms(3000);
 
 pub(super) const STREAM: Operation = Operation {
     contract: CONTRACT,
     ..Operation::new("stream", |it, ticket| download(it, ticket).boxed())
+};
+
+/// A stream that is idle for seconds before its last item.
+pub(super) const SLOW_STREAM: Operation = Operation {
+    name: "slow_stream",
+    contract: Contract { latency: SLOW_ITEM_TIME, ..CONTRACT },
+    work_time: SLOW_ITEM_TIME,
+    ..STREAM
 };
 
 pub(super) const UPLOAD: Operation = Operation {

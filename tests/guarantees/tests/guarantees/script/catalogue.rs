@@ -39,6 +39,8 @@ pub(crate) const TWINS: &[&str] = &[
     "unary+cast+stream+keyed+ordered_casts+event+feed+group/bridged_twice/hop_restart_near",
     "unary+cast+stream+keyed+feed+group/remote/link_stall_2s+stop_one@500",
     "long_upload/remote,leaf/link_stall_8s+stop_one@500",
+    "slow_stream/remote,from_leaf/stop_one,drain_one",
+    "slow_stream/bridged_twice,*_leaf/hop_restart_each,hop_drain",
     "event+group/bridged_to_one/outage_*+hop_restart_each@3000",
     "event+feed+group/from_leaf/link_stall_8s+hop_restart_each@3000",
     "event+feed+group/bridged_twice/link_stall_30s+hop_restart_each@3000,hop_restart_near@3000",
@@ -98,6 +100,7 @@ pub(crate) const TWINS: &[&str] = &[
     "shared_retained/from_leaf/stop_far@2000+hop_restart_together@5000",
     "unary+stream/remote/plugin_add@before+plugin_remove,plugin_replace,plugin_restart",
     "unary+stream+cast+keyed/remote,local/plugin_add@before+plugin_replace,plugin_reconfigure",
+    "long_unary+slow_stream/remote,local/plugin_add@before+plugin_restart",
     // The other options, a few at a time.
     "unary+cast+stream/remote/provider_stall_2s/random+tenants+short_handshakes",
     "unary+idempotent+cast/remote/provider_crash/least_loaded+default_timeout+unprotected",

@@ -123,3 +123,33 @@ async fn caches_with_a_count_can_be_drained_down_to_the_last() {
     }
     assert_eq!(try_drain(&operator, "cache-3").await, Err(4));
 }
+
+#[service(global)]
+trait Feed {
+    /// Sends nothing, and ends after this time.
+    #[api]
+    async fn follow(&self, time: Duration) -> impl Stream<Item = ()>;
+}
+
+struct Quiet;
+
+impl Feed for Quiet {
+    async fn follow(&self, time: Duration) -> impl Stream<Item = ()> {
+        nebula::stream::StreamExt::take_until(nebula::stream::pending(), sleep(time))
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn drain_waits_for_a_stream_until_its_timeout_and_never_aborts_it() {
+    for (time, expected) in [(20 * SECOND, Ok(())), (60 * SECOND, Err(1))] {
+        let mut cluster = Cluster::new(1);
+        let worker = cluster.node("worker-1").serve(Quiet).start().await;
+        let _spare = cluster.node("worker-2").serve(Quiet).start().await;
+        let operator = cluster.node("operator").start().await;
+        cluster.settle().await;
+        let mut feed = FeedClient::new(&operator).follow(time).to(worker.id()).await.unwrap();
+
+        assert_eq!(try_drain(&operator, "worker-1").await, expected);
+        assert!(feed.next().await.is_none());
+    }
+}

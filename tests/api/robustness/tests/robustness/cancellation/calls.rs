@@ -99,10 +99,11 @@ pub(super) fn rows() -> Vec<Case> {
             importer.shutdown().await.unwrap();
             exporter.shutdown().await.unwrap();
         }),
-        row("StoredCall::make make_with_headers", async |w, cut| {
+        row("StoredCall::make make_attempt", async |w, cut| {
             let call = StoredCall::try_from(w.shop.work(1000)).unwrap();
             cancels(w, &cut, call.make(&w.web, MINUTE)).await;
-            cancels(w, &cut, nebula::extend::jobs::make_with_headers(&w.web, &call, MINUTE, &[]))
+            let job = nebula::extend::jobs::JobAttempt { id: 1, attempt: 1, max_attempts: 1 };
+            cancels(w, &cut, nebula::extend::jobs::make_attempt(&w.web, &call, MINUTE, job, None))
                 .await;
         }),
         row("Cast", async |w, cut| {
@@ -196,6 +197,9 @@ pub(super) fn rows() -> Vec<Case> {
             cut.next(async || control.expired().await).await;
             let context = Context::detached(SECOND);
             cut.next(async || context.cancelled().await).await;
+        }),
+        row("Context::closing", async |_, cut| {
+            cut.run(Context::detached(SECOND).closing()).await;
         }),
         row("run_blocking_method", async |_, cut| {
             cut.next(async || run_blocking_method(1, sleep(SECOND)).await).await;
