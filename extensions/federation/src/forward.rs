@@ -8,7 +8,6 @@
 //! which the forwarder gets the targets, and through which it charges the quota.
 
 use std::sync::Arc;
-use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -18,9 +17,7 @@ use nebula::extend::bridging::{
     CLUSTERS_METADATA, Hop, KNOWN_CLUSTERS_METADATA, RequiredVersion, Target, VERSIONS_METADATA,
     VIA_HEADER, WaitingActors, method_id, ordered_key,
 };
-use nebula::extend::bridging::{
-    Handled, Handler, HandlerError, HandlerFuture, Incoming, Method, Service,
-};
+use nebula::extend::bridging::{Handler, HandlerError, HandlerFuture, Incoming, Method, Service};
 use nebula::nodes::VersionRequirement;
 use tokio::time::Instant;
 
@@ -202,34 +199,12 @@ impl Hop for BridgedCall {
 struct RouteHandler(Arc<Route>);
 
 impl Handler for RouteHandler {
-    fn handle(&self, call: Incoming) -> HandlerFuture {
-        // The node calls `start` instead, which receives the type key.
-        match self.start(call, [0; 8]) {
-            Handled::Done(result) => Box::pin(std::future::ready(result)),
-            Handled::Running(running) => running,
-        }
-    }
-
-    fn start(&self, mut call: Incoming, key: [u8; 8]) -> Handled {
-        let mut running: HandlerFuture = match self.0.admit(&mut call, key) {
+    fn handle(&self, mut call: Incoming) -> HandlerFuture {
+        let key = call.key;
+        match self.0.admit(&mut call, key) {
             Ok(hop) => Box::pin(async move { hop.route.forwarder.forward(call, key, &hop).await }),
-            Err(rejection) => return Handled::Done(Err(rejection)),
-        };
-        // Poll once, to send the request before a task is spawned for the call.
-        match running.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
-            Poll::Ready(result) => Handled::Done(result),
-            Poll::Pending => Handled::Running(running),
+            Err(rejection) => Box::pin(std::future::ready(Err(rejection))),
         }
-    }
-
-    fn keeps_order(&self) -> bool {
-        true
-    }
-
-    /// Unlike other handlers, this one polls the call here, because the first poll fixes the call's
-    /// place in the order. That cannot block, since it runs no application code.
-    fn prepare(&self, call: Incoming, key: [u8; 8]) -> Handled {
-        self.start(call, key)
     }
 
     fn passes_calls_on(&self) -> bool {

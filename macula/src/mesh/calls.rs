@@ -18,8 +18,8 @@ use crate::limits::Limits;
 use crate::reports::PeerState;
 use crate::rpc::client::ChannelProvider;
 use crate::rpc::{
-    CallCounts, CompletionQueue, QueuedRequest, Request, RequestTemplate, ResponseFuture,
-    StartInput, VectoredRequest,
+    CallCounts, CompletionQueue, Request, RequestTemplate, ResponseFuture, StartInput,
+    VectoredRequest,
 };
 use crate::wire::ReplyStatus;
 
@@ -88,15 +88,20 @@ impl Mesh {
         }
     }
 
-    /// Sends a request whose result goes to `queue` with `index`. Returns `None` if that would have
-    /// to wait, for example for a connection; nothing was sent then.
+    /// Sends a request whose completion puts `index` into `queue`, instead of waking the task that
+    /// polls it. Returns `None` if that would have to wait, for example for a connection; nothing
+    /// was sent then.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future cancels the call. The method may have run, completely or in part.
     pub fn send_queued(
         &self,
         node: &NodeId,
         request: &mut RequestTemplate,
         queue: &Arc<CompletionQueue>,
         index: usize,
-    ) -> Option<QueuedRequest> {
+    ) -> Option<ResponseFuture> {
         request.send(self.0.dialler.channel(node)?, queue, index)
     }
 

@@ -286,7 +286,7 @@ impl RecordPublisher {
 
         // `replaced` only keeps the previous table alive until the lock is released.
         replaced = None;
-        let mut replace = || replaced = Some(self.local.server.services.swap(next.clone()));
+        let mut replace = || replaced = Some(self.local.server.replace_services(next.clone()));
 
         // The record stays as it is if other nodes would see no change, or while a hold defers it.
         let is_same = advertised(&old).eq(advertised(&next)) && old.standings() == next.standings();

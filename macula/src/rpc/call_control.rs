@@ -5,8 +5,10 @@
 //! uses it to stop the call, in one of these ways:
 //!
 //! - *Finished*: the handler has returned (`end`), or the deadline has passed (`expire`).
-//! - *Cancelled*: work must stop, usually because the caller no longer waits (`cancel`).
-//! - *Aborted*: cancelled by this node while the caller still waits for a reply (`abort`).
+//! - *Cancelled*: the caller no longer waits (`abandon`). The call is also stopped, unless its
+//!   handler outlives its caller.
+//! - *Stopped*: the handler is dropped, and its own calls are cancelled (`cancel`).
+//! - *Aborted*: stopped by this node while the caller still waits for a reply (`abort`).
 //!
 //! A handler extends its deadline without asking the caller, because that takes a round trip, for
 //! which the call may have no time left. The caller enforces the same limits as the server, so a
@@ -14,16 +16,15 @@
 //! caller has timed out.
 
 use std::fmt;
-use std::pin::Pin;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
-use std::task::{Context, Poll, Waker};
+use std::task::Waker;
 use std::time::Duration;
 
 use bytes::Bytes;
-use nebula_util::sync::Mutex;
+use nebula_util::sync::{Mutex, MutexGuard};
 use tokio::time::{Instant, sleep_until};
-use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
+use tokio_util::sync::CancellationToken;
 
 use super::RpcError;
 use super::logic::call_terms::{DeadlineBudget, NotExtended, ReplyHeaderCollector};
@@ -46,20 +47,34 @@ struct CallControlInner {
     initial_deadline: Instant,
     extension_micros: AtomicU64,
     state: Mutex<CallLifecycle>,
-    /// The call has an input or output stream.
-    has_streams: AtomicBool,
-    is_aborted: AtomicBool,
-    /// Mirrors `CallLifecycle::cancelled`. Created lazily, because most calls finish without any
-    /// task waiting on the token. Once it exists, its holders can also cancel it directly.
-    token: OnceLock<CancellationToken>,
-    /// Like `token`, but also cancelled when the call finishes. Created lazily.
-    finished_token: OnceLock<CancellationToken>,
-    /// The caller's link, and the call id on that link. `None` for an in-process caller.
-    caller: Option<(Weak<PeerLink>, u64)>,
-    origin: Option<Arc<Origin>>,
-    /// When a peer's request was read.
-    arrived_at: Option<Instant>,
+    /// The bits below. A call that never takes the lock of `state` pays only for these.
+    flags: AtomicU8,
+    /// The tokens are created lazily, because most calls finish without any task waiting on one.
+    cancelled: OnceLock<CancellationToken>,
+    stopped: OnceLock<CancellationToken>,
+    over: OnceLock<CancellationToken>,
+    /// `None` for an in-process caller.
+    caller: Option<RemoteCaller>,
 }
+
+struct RemoteCaller {
+    link: Weak<PeerLink>,
+    /// The id of the request on that link, and when it was read.
+    id: u64,
+    arrived_at: Instant,
+    origin: Option<Arc<Origin>>,
+}
+
+const FINISHED: u8 = 1;
+const CANCELLED: u8 = 1 << 1;
+const STOPPED: u8 = 1 << 2;
+const ABORTED: u8 = 1 << 3;
+const OUTLIVES_CALLER: u8 = 1 << 4;
+/// The call has an input or output stream.
+const HAS_STREAMS: u8 = 1 << 5;
+const HAS_STREAMING_REPLY: u8 = 1 << 6;
+/// The call has a token, or has changed its `state`.
+const CHANGED: u8 = 1 << 7;
 
 /// Why a node stopped a running handler.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -88,16 +103,8 @@ struct CallLifecycle {
     reply_headers: ReplyHeaderCollector,
     /// The chunks that continue the body of the reply.
     reply_tail: Vec<Bytes>,
-    is_finished: bool,
-    cancelled: bool,
-    /// Only the deadline and the local node can cancel the call.
-    ignores_caller: bool,
-    /// The task that runs a remote call, which thus needs no token to learn of a cancellation. It
-    /// is woken once: at the cancellation, or when a token is created, which it then waits for
-    /// instead.
-    waker: Option<Waker>,
-    /// The response is streamed, on a dedicated stream.
-    has_streaming_reply: bool,
+    /// The task that runs a remote call.
+    task: Option<Waker>,
     /// When the call entered a queue, and when it left it. The latter is `None` while it is queued.
     wait: Option<(Instant, Option<Instant>)>,
 }
@@ -105,59 +112,80 @@ struct CallLifecycle {
 impl CallControl {
     /// Creates the handle for an in-process call.
     pub fn new(budget: DeadlineBudget) -> Self {
-        Self::with_caller(budget, None, None)
+        Self::with_caller(budget, None)
     }
 
-    /// Creates the handle for the request that a peer has sent with this id, and that arrives
-    /// `now`.
-    #[inline]
+    /// Creates a handle for the requests on a link, to be [prepared](Self::reuse) for each.
     pub(crate) fn remote(
         budget: DeadlineBudget,
         link: &Arc<PeerLink>,
-        id: u64,
-        now: Instant,
         origin: Option<Arc<Origin>>,
     ) -> Self {
-        Self::with_caller(budget, Some((link, id, now)), origin)
+        let caller =
+            RemoteCaller { link: Arc::downgrade(link), id: 0, arrived_at: link.since, origin };
+        Self::with_caller(budget, Some(caller))
     }
 
     #[inline(always)]
-    fn with_caller(
-        budget: DeadlineBudget,
-        caller: Option<(&Arc<PeerLink>, u64, Instant)>,
-        origin: Option<Arc<Origin>>,
-    ) -> Self {
+    fn with_caller(budget: DeadlineBudget, caller: Option<RemoteCaller>) -> Self {
         let state = CallLifecycle {
             budget,
             stop_reason: None,
             reply_headers: ReplyHeaderCollector::default(),
             reply_tail: Vec::new(),
-            is_finished: false,
-            cancelled: false,
-            ignores_caller: false,
-            waker: None,
-            has_streaming_reply: false,
+            task: None,
             wait: None,
         };
-
         Self(Arc::new(CallControlInner {
             initial_deadline: budget.deadline(),
             extension_micros: AtomicU64::new(0),
             state: Mutex::new(state),
-            has_streams: AtomicBool::new(false),
-            is_aborted: AtomicBool::new(false),
-            token: OnceLock::new(),
-            finished_token: OnceLock::new(),
-            caller: caller.map(|(link, id, _)| (Arc::downgrade(link), id)),
-            origin,
-            arrived_at: caller.map(|(.., now)| now),
+            flags: AtomicU8::new(0),
+            cancelled: OnceLock::new(),
+            stopped: OnceLock::new(),
+            over: OnceLock::new(),
+            caller,
         }))
+    }
+
+    /// Makes this the handle of the request `id`, which arrives `now`. Returns false if the
+    /// previous call has left a trace in it, or a clone of it.
+    #[inline]
+    pub(crate) fn reuse(&mut self, id: u64, budget: DeadlineBudget, now: Instant) -> bool {
+        let Some(inner) = Arc::get_mut(&mut self.0) else { return false };
+        let is_pristine = *inner.flags.get_mut() & !(FINISHED | OUTLIVES_CALLER) == 0;
+        let Some(caller) = inner.caller.as_mut().filter(|_| is_pristine) else { return false };
+
+        caller.id = id;
+        caller.arrived_at = now;
+        inner.initial_deadline = budget.deadline();
+        inner.state.lock().budget = budget;
+        *inner.flags.get_mut() = 0;
+        true
+    }
+
+    #[inline]
+    fn has(&self, flags: u8) -> bool {
+        self.0.flags.load(Ordering::Acquire) & flags != 0
+    }
+
+    /// Sets flags, and returns the previous ones.
+    #[inline]
+    fn set(&self, flags: u8) -> u8 {
+        self.0.flags.fetch_or(flags, Ordering::AcqRel)
+    }
+
+    /// Locks the state in order to change it.
+    fn change(&self) -> MutexGuard<'_, CallLifecycle> {
+        let state = self.0.state.lock();
+        self.set(CHANGED);
+        state
     }
 
     /// The node that has signed the call, if it is from or to a leaf.
     #[inline]
     pub fn origin(&self) -> Option<&Origin> {
-        self.0.origin.as_deref()
+        self.0.caller.as_ref()?.origin.as_deref()
     }
 
     /// The current deadline. Takes no lock.
@@ -174,132 +202,102 @@ impl CallControl {
         self.0.state.lock().budget
     }
 
-    /// A token that is cancelled when the caller abandons the call.
+    /// A token that is cancelled when the caller abandons the call, or the call is
+    /// [stopped](Self::stopped).
     pub fn cancelled(&self) -> &CancellationToken {
-        if let Some(token) = self.0.token.get() {
-            return token;
-        }
-
-        // Hold the lock, so that a concurrent cancellation either sees the token or is seen here.
-        let mut state = self.0.state.lock();
-        let token = self.0.token.get_or_init(CancellationToken::new);
-        if state.cancelled {
-            token.cancel();
-        }
-        // The call's task must now wait for the token: see `poll_cancelled`.
-        let waker = state.waker.take();
-        drop(state);
-        waker.inspect(Waker::wake_by_ref);
-        token
+        self.token(&self.0.cancelled, CANCELLED)
     }
 
-    /// Registers the task that runs the call. It is woken when the call is cancelled or gets a
-    /// token, and must then call [`poll_cancelled`](Self::poll_cancelled).
-    pub(super) fn wake_on_cancel(&self, waker: &Waker) {
-        let mut state = self.0.state.lock();
-        if state.cancelled || self.0.token.get().is_some() {
-            drop(state);
-            return waker.wake_by_ref();
-        }
-        state.waker = Some(waker.clone());
-    }
-
-    /// Polls for the cancellation, from the task that is registered with
-    /// [`wake_on_cancel`](Self::wake_on_cancel).
-    ///
-    /// This creates no token. If one exists, its holder can cancel it directly, so the task waits
-    /// for the token, with a future that it keeps in `wait` between polls.
-    pub(super) fn poll_cancelled(
-        &self,
-        wait: &mut Option<Pin<Box<WaitForCancellationFutureOwned>>>,
-        cx: &mut Context<'_>,
-    ) -> Poll<()> {
-        match self.0.token.get() {
-            Some(token) => wait
-                .get_or_insert_with(|| Box::pin(token.clone().cancelled_owned()))
-                .as_mut()
-                .poll(cx),
-            None if self.0.state.lock().cancelled => Poll::Ready(()),
-            None => Poll::Pending,
-        }
+    /// A token that is cancelled when the handler must stop, and its own calls with it. A handler
+    /// that [outlives its caller](Self::outlive_caller) is cancelled before it is stopped.
+    pub fn stopped(&self) -> &CancellationToken {
+        self.token(&self.0.stopped, STOPPED)
     }
 
     /// A token that is cancelled when the handler returns or the caller abandons the call.
     pub fn over(&self) -> &CancellationToken {
-        if let Some(token) = self.0.finished_token.get() {
-            return token;
-        }
-
-        let cancelled = self.cancelled();
-        // Under the lock, as in `cancelled`.
-        let state = self.0.state.lock();
-        let token = self.0.finished_token.get_or_init(|| cancelled.child_token());
-        if state.is_finished {
-            token.cancel();
-        }
-        token
+        self.token(&self.0.over, FINISHED | CANCELLED)
     }
 
-    /// Cancels the call, because the caller has abandoned it or work on it must stop.
+    /// Returns the token in `cell`, which any of the `flags` cancels.
+    fn token<'a>(&self, cell: &'a OnceLock<CancellationToken>, flags: u8) -> &'a CancellationToken {
+        cell.get().unwrap_or_else(|| {
+            // A concurrent change of the flags either sees the token, or is seen here.
+            let token = cell.get_or_init(CancellationToken::new);
+            if self.set(CHANGED) & flags != 0 {
+                token.cancel();
+            }
+            token
+        })
+    }
+
+    /// Sets the task that runs the call, which is woken when the call is stopped or due.
+    pub(super) fn set_task(&self, task: &Waker) {
+        self.0.state.lock().task = Some(task.clone());
+    }
+
+    pub(super) fn wake_task(&self) {
+        let task = self.0.state.lock().task.clone();
+        task.into_iter().for_each(Waker::wake);
+    }
+
+    /// Lets the handler run on if its caller leaves, unless it has a stream, which needs the caller.
+    #[inline]
+    pub fn outlive_caller(&self) {
+        self.set(OUTLIVES_CALLER);
+    }
+
+    /// Cancels the call because its caller has left, and stops it unless it
+    /// [outlives its caller](Self::outlive_caller).
+    pub fn abandon(&self) {
+        let runs_on = self.has(OUTLIVES_CALLER) && !self.has(HAS_STREAMS | FINISHED);
+        self.signal(if runs_on { CANCELLED } else { CANCELLED | STOPPED });
+    }
+
+    /// Cancels and stops the call.
     pub fn cancel(&self) {
-        self.cancel_unless(|_| false);
+        self.signal(CANCELLED | STOPPED);
     }
 
-    /// Cancels the call because its caller has cancelled it or disconnected. A handler that
-    /// [ignores its caller](Self::ignore_caller) is spared until it has finished.
-    pub(super) fn cancel_for_caller(&self) {
-        self.cancel_unless(|state| state.ignores_caller && !state.is_finished);
+    /// Cancels and stops a call whose caller still waits, and so needs a reply.
+    pub fn abort(&self) {
+        self.signal(CANCELLED | STOPPED | ABORTED);
     }
 
-    /// Lets the handler run on if its caller cancels the call or disconnects. Returns false if the
-    /// call is cancelled already.
-    pub(super) fn ignore_caller(&self) -> bool {
-        let mut state = self.0.state.lock();
-        state.ignores_caller = !state.cancelled;
-        state.ignores_caller
+    /// Sets flags that include `CANCELLED`, and tells whoever waits for them.
+    fn signal(&self, flags: u8) {
+        self.set(flags);
+        self.0.cancelled.get().inspect(|token| token.cancel());
+        self.0.over.get().inspect(|token| token.cancel());
+        if flags & STOPPED != 0 {
+            self.0.stopped.get().inspect(|token| token.cancel());
+            self.wake_task();
+        }
+    }
+
+    /// Whether the call has been [cancelled](Self::cancelled).
+    #[inline]
+    pub fn is_cancelled(&self) -> bool {
+        self.has(CANCELLED) || self.0.cancelled.get().is_some_and(CancellationToken::is_cancelled)
+    }
+
+    /// Whether the call has been [stopped](Self::stopped).
+    #[inline]
+    pub fn is_stopped(&self) -> bool {
+        self.has(STOPPED)
+    }
+
+    #[inline]
+    pub(super) fn is_aborted(&self) -> bool {
+        self.has(ABORTED)
     }
 
     /// Tells the caller of a forwarded call whether the node that runs it is unresponsive. Returns
     /// false if the caller is not connected to this node.
     pub fn report_stall(&self, is_stalled: bool) -> bool {
-        let Some((link, (_, id))) = self.link().zip(self.0.caller.as_ref()) else { return false };
-        link.lane.push_if_open(&Message::Stalled { id: *id, is_stalled });
+        let Some((link, id)) = self.request() else { return false };
+        link.lane.push_if_open(&Message::Stalled { id, is_stalled });
         true
-    }
-
-    /// Cancels the call, unless `is_exempt` holds. The check and the change happen under one lock.
-    fn cancel_unless(&self, is_exempt: fn(&CallLifecycle) -> bool) {
-        let waker = {
-            let mut state = self.0.state.lock();
-            if is_exempt(&state) {
-                return;
-            }
-            state.cancelled = true;
-            state.waker.take()
-        };
-
-        if let Some(token) = self.0.token.get() {
-            token.cancel();
-        }
-        waker.inspect(Waker::wake_by_ref);
-    }
-
-    /// Cancels a call whose caller still waits, and so needs a reply.
-    pub fn abort(&self) {
-        self.0.is_aborted.store(true, Ordering::Release);
-        self.cancel();
-    }
-
-    pub(super) fn is_aborted(&self) -> bool {
-        self.0.is_aborted.load(Ordering::Acquire)
-    }
-
-    /// Whether the call has been cancelled.
-    pub fn is_cancelled(&self) -> bool {
-        match self.0.token.get() {
-            Some(token) => token.is_cancelled(),
-            None => self.0.state.lock().cancelled,
-        }
     }
 
     /// Extends the deadline by as much of `by` as the caller allows, notifies the caller, and
@@ -307,12 +305,11 @@ impl CallControl {
     ///
     /// # Errors
     ///
-    /// Fails if the call has finished or was cancelled, or if the caller's extension budget is
+    /// Fails if the call has finished or was stopped, or if the caller's extension budget is
     /// exhausted.
     pub fn extend(&self, by: Duration) -> Result<Duration, NotExtended> {
-        let is_cancelled = self.is_cancelled();
-        let mut state = self.0.state.lock();
-        if state.is_finished || is_cancelled {
+        let mut state = self.change();
+        if self.has(FINISHED | STOPPED) {
             return Err(NotExtended::Over);
         }
 
@@ -320,24 +317,22 @@ impl CallControl {
         let micros = u64::try_from(granted.as_micros()).unwrap_or(u64::MAX);
         self.0.extension_micros.fetch_add(micros, Ordering::AcqRel);
 
-        if let Some((link, id)) = &self.0.caller
-            && let Some(link) = link.upgrade()
-        {
-            link.lane.push_if_open(&Message::Extend { id: *id, by: granted });
+        if let Some((link, id)) = self.request() {
+            link.lane.push_if_open(&Message::Extend { id, by: granted });
         }
         Ok(granted)
     }
 
     /// Lowers the time and the number of the extensions that are left to at most these.
     pub fn limit_extensions(&self, time: Duration, extensions: u32) {
-        let budget = &mut self.0.state.lock().budget;
+        let budget = &mut self.change().budget;
         let (time, extensions) = (budget.room().min(time), budget.extensions().min(extensions));
         *budget = DeadlineBudget::new(budget.deadline(), time, extensions);
     }
 
     /// Notes that the call is queued. Several waits count as one, from the start of the first.
     pub fn begin_wait(&self, since: Instant) {
-        let mut state = self.0.state.lock();
+        let mut state = self.change();
         let (_start, end) = state.wait.get_or_insert((since, None));
         *end = None;
     }
@@ -351,7 +346,7 @@ impl CallControl {
 
     /// When the call was queued, and when it left its queue.
     pub fn wait(&self) -> Option<(Instant, Option<Instant>)> {
-        self.0.state.lock().wait
+        if self.has(CHANGED) { self.0.state.lock().wait } else { None }
     }
 
     /// When the call left its queue or, if it never queued, when the peer's request arrived. This
@@ -359,12 +354,13 @@ impl CallControl {
     /// queued.
     #[inline]
     pub fn started_at(&self) -> Option<Instant> {
-        self.wait().map_or(self.0.arrived_at, |(_, end)| end)
+        let arrived_at = self.0.caller.as_ref().map(|caller| caller.arrived_at);
+        self.wait().map_or(arrived_at, |(_, end)| end)
     }
 
     /// Removes the deadline, so that the call may run indefinitely.
     pub fn lift_deadline(&self) {
-        let mut state = self.0.state.lock();
+        let mut state = self.change();
         state.budget.lift();
         let extension = state.budget.deadline().saturating_duration_since(self.0.initial_deadline);
         let micros = u64::try_from(extension.as_micros()).unwrap_or(u64::MAX);
@@ -374,7 +370,7 @@ impl CallControl {
     /// Records why the handler is being stopped. The caller gets this reason instead of the error
     /// that the handler returns.
     pub fn set_stop_reason(&self, reason: StopReason) {
-        self.0.state.lock().stop_reason = Some(Box::new(reason));
+        self.change().stop_reason = Some(Box::new(reason));
     }
 
     pub(crate) fn take_stop_reason(&self) -> Option<StopReason> {
@@ -389,15 +385,27 @@ impl CallControl {
     /// Returns the call's input stream, or `None` for an in-process caller. The caller sends no
     /// items before the first poll.
     pub fn input_items(&self) -> Option<ItemReader> {
-        let (link, id) = self.0.caller.as_ref()?;
-        let items = ItemReader::for_input(link.upgrade()?, *id);
-        self.0.has_streams.store(true, Ordering::Release);
+        let (link, id) = self.request()?;
+        let items = ItemReader::for_input(link, id);
+        self.set_streams(HAS_STREAMS);
         Some(items)
     }
 
     /// The connection on which the call has arrived.
     pub(crate) fn link(&self) -> Option<Arc<PeerLink>> {
-        self.0.caller.as_ref()?.0.upgrade()
+        self.0.caller.as_ref()?.link.upgrade()
+    }
+
+    /// That connection, and the id of the request on it.
+    fn request(&self) -> Option<(Arc<PeerLink>, u64)> {
+        Some((self.link()?, self.0.caller.as_ref()?.id))
+    }
+
+    fn set_streams(&self, flags: u8) {
+        // The caller may have left while the handler could still do without it.
+        if self.set(flags) & CANCELLED != 0 {
+            self.cancel();
+        }
     }
 
     /// Removes the deadline and starts a streaming response with the reply headers set so far.
@@ -409,12 +417,10 @@ impl CallControl {
     ///
     /// Fails if the caller has disconnected or is in this process.
     pub fn reply_items(&self) -> Result<ItemWriter, ItemsError> {
-        let link = self.0.caller.as_ref().and_then(|(link, id)| Some((link.upgrade()?, *id)));
-        let (link, id) = link.ok_or(ItemsError::Lost)?;
+        let (link, id) = self.request().ok_or(ItemsError::Lost)?;
         let items = ItemWriter::for_reply(link, id, self.reply_headers());
         self.lift_deadline();
-        self.0.has_streams.store(true, Ordering::Release);
-        self.0.state.lock().has_streaming_reply = true;
+        self.set_streams(HAS_STREAMS | HAS_STREAMING_REPLY);
         Ok(items)
     }
 
@@ -443,20 +449,20 @@ impl CallControl {
             return tail.concat().into();
         }
         // The former chunks are dropped after the lock is released.
-        std::mem::swap(&mut self.0.state.lock().reply_tail, &mut tail);
+        std::mem::swap(&mut self.change().reply_tail, &mut tail);
         first
     }
 
     /// Whether the call has an input or output stream. Such a call may be long-lived, so its poll
     /// times say little about other calls of the method.
     pub(super) fn has_streams(&self) -> bool {
-        self.0.has_streams.load(Ordering::Acquire)
+        self.has(HAS_STREAMS)
     }
 
     /// Whether the response is streamed.
     #[inline]
     pub(super) fn has_streaming_reply(&self) -> bool {
-        self.has_streams() && self.0.state.lock().has_streaming_reply
+        self.has(HAS_STREAMING_REPLY)
     }
 
     /// Inserts a reply header, replacing any with the same key. Returns `false` if the call has
@@ -496,12 +502,12 @@ impl CallControl {
     /// Abandons the body while the call continues. The [body's headers](Self::reply_header_of_body)
     /// are removed, which restores any [other headers](Self::reply_header) that they replaced.
     pub fn give_up_body(&self) {
-        self.0.state.lock().reply_headers.abandon_body();
+        self.change().reply_headers.abandon_body();
     }
 
     /// For a proxy: replaces the reply headers and fields by those of the reply that it forwards.
     pub fn replace_reply_headers(&self, headers: Headers) {
-        self.0.state.lock().reply_headers.replace(headers);
+        self.change().reply_headers.replace(headers);
     }
 
     /// Applies `set` to the reply headers, or returns `Ok(false)` if the call is over.
@@ -509,9 +515,8 @@ impl CallControl {
         &self,
         set: impl FnOnce(&mut ReplyHeaderCollector) -> Result<bool, HeaderError>,
     ) -> Result<bool, HeaderError> {
-        let is_cancelled = self.is_cancelled();
-        let mut state = self.0.state.lock();
-        if state.is_finished || is_cancelled { Ok(false) } else { set(&mut state.reply_headers) }
+        let mut state = self.change();
+        if self.has(FINISHED | CANCELLED) { Ok(false) } else { set(&mut state.reply_headers) }
     }
 
     /// The reply headers set so far.
@@ -521,6 +526,7 @@ impl CallControl {
 
     /// Marks the call as finished and returns its final reply headers. The deadline can no longer
     /// be extended.
+    #[inline]
     pub fn end(&self) -> Headers {
         self.end_and(|_| ()).0
     }
@@ -532,29 +538,28 @@ impl CallControl {
     }
 
     #[inline]
-    fn end_and<T>(&self, take: impl FnOnce(&mut CallLifecycle) -> T) -> (Headers, T) {
-        // `take` runs under the same lock, which saves locking twice.
-        let ended = {
-            let mut state = self.0.state.lock();
-            state.is_finished = true;
-            (state.reply_headers.all().clone(), take(&mut state))
-        };
-        if let Some(token) = self.0.finished_token.get() {
-            token.cancel();
+    fn end_and<T: Default>(&self, take: impl FnOnce(&mut CallLifecycle) -> T) -> (Headers, T) {
+        if self.set(FINISHED) & CHANGED == 0 {
+            return (Headers::new(), T::default());
         }
-        ended
+
+        self.0.over.get().inspect(|token| token.cancel());
+        let mut state = self.0.state.lock();
+        (state.reply_headers.all().clone(), take(&mut state))
     }
 
     /// Whether the handler has returned, or the deadline has passed.
     pub(super) fn has_ended(&self) -> bool {
-        self.0.state.lock().is_finished
+        self.has(FINISHED)
     }
 
     /// Marks the call as finished if its deadline has passed, and returns whether it has passed.
     pub fn expire(&self) -> bool {
-        let mut state = self.0.state.lock();
+        let state = self.0.state.lock();
         let is_expired = Instant::now() >= state.budget.deadline();
-        state.is_finished |= is_expired;
+        if is_expired {
+            self.set(FINISHED);
+        }
         is_expired
     }
 

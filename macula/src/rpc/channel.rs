@@ -2,7 +2,7 @@
 //!
 //! A [`Channel`] depends only on a transport link and the node's [`RpcServer`]. It has two tasks.
 //! One runs the link, and passes each received message to the `MessageDispatcher`. The other
-//! enforces the deadlines of outgoing calls.
+//! has the timer for the deadlines of all its calls.
 //!
 //! A request goes to the server, and a reply completes the outgoing call with its id. Control-plane
 //! messages, which are not part of a call, go to a [`ControlMessageHandler`]. Each submodule adds
@@ -16,9 +16,9 @@ mod lost_peer;
 mod pending_calls;
 mod port_probe;
 mod quota;
-mod running;
 mod silence;
 
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -28,21 +28,20 @@ use nebula_util::sync::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-pub(super) use self::call_table::{Recipient, ResultSink};
+pub(super) use self::call_table::Recipient;
 use self::go_away::{GracefulClose, LastCallTime};
 use self::grants::Grants;
 pub(crate) use self::health::TICK;
-pub use self::pending_calls::CompletedCall;
+pub(super) use self::pending_calls::CompletedCall;
 use self::pending_calls::OutgoingCalls;
 pub(super) use self::pending_calls::PendingCall;
 use self::quota::LeafQuota;
 pub(super) use self::quota::unpaced_cost;
-use self::running::IncomingCalls;
 use self::silence::PeerHealth;
 pub(crate) use self::silence::PeerHealthChange;
 use super::RpcError;
 use super::server::RpcServer;
-use super::server::task_pool::TaskPool;
+use super::server::books::IncomingCalls;
 use crate::limits::{BODY_TIMEOUT, FRAME_OVERHEAD};
 use crate::rpc::{Answer, Headers, Reason};
 use crate::transport::link::{LaneStream, LinkHandler, PeerLink, ProtocolViolation};
@@ -56,22 +55,21 @@ pub(crate) struct Channel {
     pub(super) server: Arc<RpcServer>,
     /// This node's requests that await a reply.
     calls: Mutex<OutgoingCalls>,
-    /// Notified when the next deadline check of `calls` moves to an earlier time.
-    rescheduled: Notify,
+    /// Notified when the next check of `calls` or `running` moves to an earlier time.
+    pub(super) rescheduled: Notify,
     /// Incoming requests.
     pub(super) running: IncomingCalls,
     /// What the access policy lets the peer call.
     grants: Mutex<Grants>,
+    grants_version: AtomicU64,
     /// The rate limits of the peer. Set only on a hub, for a peer that is a leaf.
     quota: OnceLock<LeafQuota>,
-    /// The tasks that run the handlers of incoming requests.
-    pub(super) tasks: Arc<TaskPool>,
     peer_health: PeerHealth,
     go_away: GracefulClose,
     last_call_time: LastCallTime,
 }
 
-/// Fails the pending calls of a channel whose task exits, or is dropped with its runtime. Nothing
+/// Ends the calls of a channel whose task exits, or is dropped with its runtime. Nothing
 /// else would then complete them.
 struct FailOnDrop(Arc<Channel>);
 
@@ -100,6 +98,7 @@ impl Drop for FailOnDrop {
         for (_, waker) in failed_calls {
             waker.wake();
         }
+        channel.running.close();
     }
 }
 
@@ -120,7 +119,7 @@ impl Channel {
             rescheduled: Notify::new(),
             running: IncomingCalls::default(),
             quota: OnceLock::new(),
-            tasks: Arc::default(),
+            grants_version: AtomicU64::new(0),
             peer_health: PeerHealth::default(),
             go_away: GracefulClose::default(),
             last_call_time: LastCallTime::default(),
@@ -171,8 +170,6 @@ impl Channel {
         }
 
         drop(pending_calls);
-        self.running.close();
-        self.tasks.close();
         inbound.control.closed(&self);
     }
 
@@ -294,11 +291,9 @@ impl LinkHandler for MessageDispatcher {
     }
 
     /// Whether more messages are likely to follow, so that the writer yields to batch them: replies
-    /// of running handlers, or requests of concurrent callers. Each call may use up one of the task
-    /// pool's unbatched writes.
+    /// of running handlers, or requests of concurrent callers.
     fn is_busy(&self) -> bool {
-        let Channel { running, tasks, .. } = &*self.channel;
-        (running.count() > 0 && tasks.may_delay_write()) || self.channel.calls().len() > 1
+        self.channel.running.may_delay_write() || self.channel.calls().len() > 1
     }
 
     fn has_peer_finished_sending(&self) -> bool {

@@ -67,26 +67,30 @@ impl Channel {
             (ReplyStatus::Done, false) => Ok(body),
             (status, _) => reply_to_result(status, body),
         };
-        let waker = {
-            let mut calls = self.calls();
-            let to_completed = |call: PendingCall| CompletedCall {
-                response: Response { result, headers, load: Some(load), term: call.budget },
-                replied: Some(now),
-            };
-            let waker = calls.complete(id, to_completed);
-            calls.set_load(load, now);
-            waker
-        };
+
+        let mut calls = self.calls();
+
+        // These statuses answer a request that this node has given up, so they are not late.
+        let is_cancelled = matches!(status, ReplyStatus::Aborted | ReplyStatus::TimedOut);
+        if is_cancelled && calls.peek(id).is_none() {
+            return;
+        }
+
+        let waker = calls.complete(id, |call: PendingCall| CompletedCall {
+            response: Response { result, headers, load: Some(load), term: call.budget },
+            replied: Some(now),
+        });
+        calls.set_load(load, now);
+        drop(calls);
+
         match waker {
             Some(waker) => waker.wake(),
-            None => {
-                tracing::debug!(
-                    target: "macula::rpc::client",
-                    peer = %self.link.peer.id,
-                    id,
-                    "received reply without a pending call"
-                );
-            }
+            None => tracing::debug!(
+                target: "macula::rpc::client",
+                peer = %self.link.peer.id,
+                id,
+                "received reply without a pending call"
+            ),
         }
     }
 
@@ -138,6 +142,7 @@ pub(crate) fn reply_to_result(status: ReplyStatus, body: Bytes) -> Result<Bytes,
         ReplyStatus::Overran => RpcError::Overran,
         ReplyStatus::ReplyUnwritable => RpcError::ReplyUnwritable(text()),
         ReplyStatus::InputUnreadable => RpcError::Input(text()),
+        ReplyStatus::TimedOut => RpcError::Deadline { phase: Phase::Run },
         ReplyStatus::Idle => RpcError::Idle,
         ReplyStatus::OutcomeUnknown => RpcError::OutcomeUnknown(text()),
         ReplyStatus::Replaced => RpcError::Parted { held_for_dead: false },

@@ -2,11 +2,12 @@
 //!
 //! Guarantee: a call completes by its deadline, with either the reply or an [`RpcError`] that says
 //! whether the handler ran: `No`, `Yes` or `Unknown`, never a guess. If the caller abandons the
-//! call, the handler is cancelled at its next await point. A handler runs at most once per request.
+//! call, the handler is cancelled at its next await point, unless it runs to completion. A handler
+//! runs at most once per request, and each request gets exactly one reply.
 //!
 //! Protocol: a request carries a relative timeout, never a timestamp, so clocks need not be
 //! synchronized. The server admits the request through the method's [`Gate`](admission::Gate),
-//! polls the handler once inline, and spawns it only if it is pending. Every reply carries the
+//! polls the handler once inline, and moves it to a task if it is pending. Every reply carries the
 //! server's load. A request also states how often and by how much its deadline may be extended. The
 //! handler extends the deadline through its [`CallControl`], which notifies the caller, and both
 //! sides compute the new deadline with the same [`DeadlineBudget`].
@@ -24,6 +25,7 @@ pub(crate) mod logic;
 mod request_progress;
 mod response_future;
 mod rpc_error;
+mod runner;
 pub(crate) mod server;
 mod service;
 pub(crate) mod signed;
@@ -39,8 +41,7 @@ pub use crate::wire::headers::{
 };
 pub use crate::wire_keys::{Reason, StreamLimit};
 pub use call_control::{CallControl, StopReason};
-pub use channel::CompletedCall;
-pub use completion_queue::{CompletionQueue, QueuedRequest, RequestTemplate};
+pub use completion_queue::{CompletionQueue, RequestTemplate};
 pub use logic::call_counters::{CallCounts, is_nearly_expired};
 pub use logic::call_terms::{DeadlineBudget, NotExtended};
 pub use request_progress::Progress;
@@ -48,10 +49,10 @@ pub use request_progress::{DeadlineExtension, SentFlag};
 pub use response_future::ResponseFuture;
 pub(crate) use response_future::{VectoredRequest, error_response};
 pub use rpc_error::{Executed, Phase, RpcError};
+pub use runner::Runner;
 pub use server::polls::threads::run_blocking_method;
 pub use service::{
-    Answer, Caller, Handled, Handler, HandlerError, HandlerFuture, Incoming, LEAF_DENIAL, Method,
-    Service,
+    Answer, Caller, Handler, HandlerError, HandlerFuture, Incoming, LEAF_DENIAL, Method, Service,
 };
 pub use signed::{NodeClock, Origin};
 pub use streaming_call::{CallInput, ReplyItems, StartInput};

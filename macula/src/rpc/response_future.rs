@@ -87,10 +87,9 @@ impl ResponseFuture {
         Self(ResponseStage::SlowPath(response, None))
     }
 
-    /// Takes over a request that was sent for a `CompletionQueue`. `result` is its outcome, if it
-    /// has already completed.
-    pub(super) fn resume(sent: SentRequest, result: Option<CompletedCall>) -> Self {
-        result.map_or(Self(ResponseStage::Waiting(sent)), |call| Self::ready(call.response))
+    #[inline]
+    pub(super) fn waiting(sent: SentRequest) -> Self {
+        Self(ResponseStage::Waiting(sent))
     }
 
     fn ready(response: Response) -> Self {
@@ -122,6 +121,25 @@ impl ResponseFuture {
             ResponseStage::Items(items) => Some(items),
             _ => None,
         }
+    }
+
+    /// Takes the body of the reply and the time of its arrival, if the reply is a result without
+    /// headers or fields. Otherwise changes nothing. This is cheaper than a poll.
+    #[inline]
+    pub fn take_plain_reply(&mut self) -> Option<(Bytes, Instant)> {
+        let ResponseStage::Waiting(sent) = &mut self.0 else { return None };
+        let (body, replied) = sent.channel.calls().take_if(sent.id, |call| match call {
+            CompletedCall { response: Response { result: Ok(body), headers, .. }, replied }
+                if headers.is_blank() =>
+            {
+                replied.map(|replied| (std::mem::take(body), replied))
+            }
+            _ => None,
+        })?;
+
+        sent.completed = true;
+        self.0 = ResponseStage::Completed(Some(replied));
+        Some((body, replied))
     }
 
     /// Whether the request has been sent and its waker registered. The future then needs no polling
@@ -178,6 +196,13 @@ impl ResponseFuture {
         let budget = request.request.term;
         let started = try_send(connector, node, request, now, waker);
         started.map_or_else(|error| Self::ready(error_response(error, budget)), Self)
+    }
+}
+
+/// A future without a request, which never resolves.
+impl Default for ResponseFuture {
+    fn default() -> Self {
+        Self(ResponseStage::Completed(None))
     }
 }
 

@@ -1,20 +1,29 @@
-//! Admits or rejects incoming requests, and counts rejections by reason.
+//! Serves the requests of peers.
 //!
 //! One [`RpcServer`] holds the services and counters that all connections share, and does not
-//! depend on a mesh. The reader task of each connection passes its requests to
-//! `Channel::on_request` below, which runs the checks that can reject a request before its handler
-//! starts. An admitted request becomes an `IncomingCall` (`call.rs`), which runs the handler and
-//! sends the reply.
+//! depend on a mesh. A request passes these files:
+//!
+//! | file | responsibility |
+//! |---|---|
+//! | `admit` | on the connection's reader: starts, queues or rejects the request |
+//! | `binding` | the checks that a connection makes once per method |
+//! | `worker` | polls the handler: first on the reader, and then in its `task` |
+//! | `reply` | sends the request's one reply |
+//! | `books` | the connection's running requests, their deadlines, and its idle workers |
 //!
 //! A *leaf* is a node that reaches the cluster through one member, its *hub*. Hubs, and *bridges*
 //! between clusters, forward calls instead of serving them. A call from or to a leaf is signed by
 //! its *origin*, which need not be the peer that delivers it.
 
-mod call;
+mod admit;
+mod binding;
+pub(super) mod books;
 pub(crate) mod error_reply;
 pub(crate) mod polls;
+mod reply;
 mod signed;
-pub(super) mod task_pool;
+mod task;
+mod worker;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -22,31 +31,26 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{self, Relaxed};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
-use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use bytes::Bytes;
 use nebula_util::collect::CollectMap as _;
 use nebula_util::sync::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use self::call::IncomingCall;
-use self::error_reply::handler_error_reply;
-use super::Method;
+use self::books::Timer;
+use self::worker::Worker;
 use super::activity::Activity;
 use super::logic::service_table::ServiceTable;
-use super::signed::{CallVerifier, DELIVER, Origin};
+use super::signed::CallVerifier;
+use super::{Method, Service};
 use crate::io::CallSpawner;
-use crate::limits::{LANE_THRESHOLD, Limits, MAX_TIME_LEFT};
-use crate::rpc::admission::Admission;
+use crate::limits::Limits;
 use crate::rpc::channel::Channel;
-use crate::rpc::{Answer, CallControl, Caller, DeadlineBudget, HandlerError, Incoming, Service};
-use crate::transport::link::ProtocolViolation;
 use crate::trust::store::TrustStore;
 use crate::util::log_throttle::PeerLogThrottle;
-use crate::wire::{Message, ReplyStatus};
+use crate::wire::ReplyStatus;
 
 /// Serves incoming requests from all peers. Holds the node's services, limits and counters.
 pub(crate) struct RpcServer {
@@ -54,6 +58,10 @@ pub(crate) struct RpcServer {
     /// A replaced table may hold the last reference to an application's handler, so it must be
     /// dropped while no lock is held.
     pub(crate) services: ArcSwap<ServiceTable>,
+    /// The version of `services`, which is cheaper to read.
+    services_version: AtomicU64,
+    /// Tells the connections to drop their bindings, which keep handlers alive.
+    pub(super) services_changed: Notify,
     pub(crate) rejections: RejectionCounters,
     /// The number of requests rejected before their method was known.
     pub(crate) rejected_without_method: AtomicU64,
@@ -89,7 +97,9 @@ impl RpcServer {
     ) -> Self {
         Self {
             limits,
+            services_version: AtomicU64::new(services.version),
             services: ArcSwap::from_pointee(services),
+            services_changed: Notify::new(),
             rejections: RejectionCounters::default(),
             rejected_without_method: AtomicU64::new(0),
             activity: Activity::default(),
@@ -105,6 +115,15 @@ impl RpcServer {
             stopped: CancellationToken::new(),
             lost_peer_deadline: Mutex::default(),
         }
+    }
+
+    /// Replaces the services, and returns the previous table.
+    pub(crate) fn replace_services(&self, services: Arc<ServiceTable>) -> Arc<ServiceTable> {
+        let version = services.version;
+        let previous = self.services.swap(services);
+        self.services_version.store(version, Ordering::Release);
+        self.services_changed.notify_waiters();
+        previous
     }
 
     /// The number of running and queued incoming requests.
@@ -168,191 +187,52 @@ impl fmt::Debug for RpcServer {
     }
 }
 
-/// The retry delay for a peer that exceeds the per-peer call limit.
-const PEER_LIMIT_RETRY_AFTER: Duration = Duration::from_millis(50);
-
 impl Channel {
-    /// Runs a [`Message::Request`] of the peer, or rejects it with a reason. `now` is the reader's
-    /// cached time, which is updated if the handler is polled here.
+    /// Counts a request as running, on this connection and on the node.
     #[inline]
-    pub(super) fn on_request(
-        self: &Arc<Self>,
-        request: Message,
-        now: &mut Instant,
-    ) -> Result<(), ProtocolViolation> {
-        let Message::Request { id, method, body, .. } = &request else { return Ok(()) };
+    fn begin_serving(&self) {
+        self.server.serving.fetch_add(1, Ordering::SeqCst);
+        self.running.add();
+        self.record_call();
+    }
 
-        if let Err(retry_after) = self.charge_quota(body.len(), *now) {
-            self.log_denied_call(None, *method, "the leaf exceeds `leaf_calls_per_second`");
-            self.reject(*id, None, ReplyStatus::Overloaded { retry_after }, Answer::default())
-        } else if *method == DELIVER {
-            // The request is an envelope around a signed call.
-            self.on_signed_request(request, now)
-        } else {
-            self.admit_request(request, None, now)
+    /// Counts a request as finished. Call this after sending its reply, which a graceful close
+    /// could otherwise overtake.
+    #[inline]
+    fn end_serving(&self) {
+        self.running.remove();
+        let server = &self.server;
+        if server.serving.fetch_sub(1, Ordering::SeqCst) == 1
+            && server.is_idle_awaited.load(Ordering::SeqCst)
+        {
+            server.idle.notify_waiters();
         }
     }
 
-    /// Checks a request, and then starts, queues or rejects it. The caller is the `origin` if there
-    /// is one, and otherwise the peer.
-    fn admit_request(
-        self: &Arc<Self>,
-        request: Message,
-        origin: Option<Arc<Origin>>,
-        now: &mut Instant,
-    ) -> Result<(), ProtocolViolation> {
-        let Message::Request {
-            id,
-            method,
-            key,
-            remaining,
-            extension_budget,
-            extensions,
-            headers,
-            body,
-        } = request
-        else {
-            return Ok(());
-        };
-
-        // Each check below rejects the request before its handler runs.
-        let reject = |status| self.reject(id, None, status, Answer::default());
-        let server = &*self.server;
-        // On a dedicated stream, a request can arrive after its cancellation.
-        if self.running.take_cancelled(id) {
-            return Ok(());
-        }
-        if let Some(status) = self.draining_status(method) {
-            return reject(status);
-        }
-
-        let services = server.services.load();
-        let Some((service, method_index, method)) = services.find(method) else {
-            return reject(ReplyStatus::UnknownMethod);
-        };
-        // From here on, rejections also count in the method's statistics.
-        let reject = |status| self.reject(id, Some(method), status, Answer::default());
-
-        let (caller, authorized) = match &origin {
-            None => (self.link.peer.id, self.authorize(&services, service, method)),
-            Some(origin) => (origin.principal.node, self.authorize_origin(origin, service, method)),
-        };
-        if let Err(reason) = authorized {
-            let (status, body) = handler_error_reply(HandlerError::Denied(reason));
-            return self.reject(id, Some(method), status, body.into());
-        }
-
-        // The caller may send the signature hash of the method, an earlier one, or the hash of its
-        // types. A hub or bridge leaves this check to the node that serves the call.
-        if method.key != key && !method.more_keys.contains(&key) {
-            let type_fingerprint = types_key(service, method_index);
-            if type_fingerprint != Some(key) && !service.handler.passes_calls_on() {
-                return reject(ReplyStatus::Incompatible {
-                    theirs: type_fingerprint.unwrap_or(method.key),
-                });
-            }
-        }
-
-        if body.len() > server.limits.max_body {
-            let limit = server.limits.max_body as u64;
-            return reject(ReplyStatus::RequestTooLarge { limit });
-        }
-        if remaining.is_zero() {
-            return reject(ReplyStatus::Expired);
-        }
-
-        let max_calls = server.limits.max_calls_per_peer;
-        // The last slots of a peer's limit are reserved for methods with few calls, so that a hung
-        // method cannot lock the peer out. `admits_peer` judges that by the gate. But on a hub or a
-        // bridge, many methods share one gate, so the method's own requests are counted instead.
-        let is_light = || {
-            service.handler.passes_calls_on()
-                && self.running.is_lightly_used((method.id, key), max_calls)
-        };
-        if !method.gate.admits_peer(self.running.count(), max_calls) && !is_light() {
-            return reject(ReplyStatus::Overloaded { retry_after: PEER_LIMIT_RETRY_AFTER });
-        }
-
-        if let Some(error) = rejection(service, method_index) {
-            let (status, body) = handler_error_reply(error);
-            return self.reject(id, Some(method), status, body.into());
-        }
-
-        // The flow groups calls for fair load shedding. A prefix of its id identifies the caller.
-        let flow = || {
-            let node = caller.as_bytes().first_chunk().copied().unwrap_or_default();
-            method.gate.flow(method.id, u64::from_le_bytes(node), &headers)
-        };
-        let admission = match method.gate.admit(|| (flow(), remaining)) {
-            Admission::Rejected(retry_after) => {
-                return reject(ReplyStatus::Overloaded { retry_after });
-            }
-            admission => admission,
-        };
-
-        // The deadline is computed with the local clock, and an excessive timeout is capped.
-        let deadline = *now + remaining.min(MAX_TIME_LEFT);
-        let control = CallControl::remote(
-            DeadlineBudget::new(deadline, extension_budget, extensions),
-            &self.link,
-            id,
-            *now,
-            origin,
-        );
-        let caller = Caller { node: caller };
-
-        // A small body shares the whole read buffer, which must not stay alive while the call is
-        // queued.
-        let must_copy = matches!(admission, Admission::Queued(_)) && body.len() <= LANE_THRESHOLD;
-        let body = if must_copy { Bytes::copy_from_slice(&body) } else { body };
-
-        let incoming =
-            Incoming { method: method_index, body, headers, caller, lease: control.clone() };
-        let call = IncomingCall::new(self.clone(), id, method.id, key, control);
-
-        if let Some(status) = self.draining_status(method.id) {
-            // The node or the connection started draining before this call was counted.
-            call.reject(status, Some(method));
-            return Ok(());
-        }
-
-        match admission {
-            Admission::Admitted(permit) => call.start(self, service, method, incoming, permit, now),
-            Admission::Queued(permit_grant) => call.queue(self, service, incoming, permit_grant),
-            // A rejection has already returned above.
-            Admission::Rejected(_) => Ok(()),
+    /// Unregisters the request `finished`, and keeps its worker if the binding is of further use.
+    #[inline]
+    fn release(&self, worker: Box<Worker>, finished: Option<u64>, now: Instant) {
+        if worker.binding.is_current(self) {
+            self.adjust(self.running.release(worker, finished, now));
+        } else if let Some(id) = finished {
+            self.unregister(id);
         }
     }
 
-    /// Rejects a request before it starts.
-    pub(super) fn reject(
-        &self,
-        id: u64,
-        method: Option<&Method>,
-        status: ReplyStatus,
-        answer: Answer,
-    ) -> Result<(), ProtocolViolation> {
-        self.server.record_rejection(status, method);
-        if let (Some(method), ReplyStatus::Overloaded { .. }) = (method, status) {
-            method.counters.record_overload();
-        }
-        self.link.answer(&answer.reply(id, self.server.load(), status))
-    }
+    fn unregister(&self, id: u64) {
+        self.running.unregister(id);
 
-    /// The rejection status for new requests to this method on this channel, if they are being
-    /// rejected.
-    fn draining_status(&self, method: u64) -> Option<ReplyStatus> {
-        if self.server.is_draining() && !self.outlasts_drain(method) {
-            Some(ReplyStatus::Draining)
-        } else {
-            self.closing_status()
+        // The timer of a closed connection stops with its last call.
+        if self.link.is_closed() {
+            self.adjust(Timer::Earlier);
         }
     }
 
-    #[cold]
-    fn outlasts_drain(&self, method: u64) -> bool {
-        let services = self.server.services.load();
-        services.find(method).is_some_and(|(service, ..)| service.handler.outlasts_drain())
+    #[inline]
+    fn adjust(&self, timer: Timer) {
+        if timer == Timer::Earlier {
+            self.rescheduled.notify_one();
+        }
     }
 }
 
@@ -360,13 +240,6 @@ impl Channel {
 /// the handler has none or panics.
 pub(crate) fn types_key(service: &Service, method: usize) -> Option<[u8; 8]> {
     catch_unwind(AssertUnwindSafe(|| service.handler.types_key(method))).unwrap_or(None)
-}
-
-/// The error with which the service currently rejects calls to this method, if any. If the handler
-/// panics, calls are rejected.
-fn rejection(service: &Service, method: usize) -> Option<HandlerError> {
-    catch_unwind(AssertUnwindSafe(|| service.handler.refuses(method)))
-        .unwrap_or(Some(HandlerError::Draining))
 }
 
 /// All values that [`reason`] returns.
@@ -423,6 +296,7 @@ fn reason(status: ReplyStatus) -> Option<&'static str> {
         | ReplyStatus::Aborted
         | ReplyStatus::ReplyUnwritable
         | ReplyStatus::Overran
+        | ReplyStatus::TimedOut
         | ReplyStatus::InputUnreadable
         | ReplyStatus::OutcomeUnknown
         | ReplyStatus::Idle => return None,

@@ -10,10 +10,8 @@
 
 use std::any::Any;
 use std::collections::BTreeMap;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -21,7 +19,7 @@ use bytes::Bytes;
 use super::admission::Gate;
 use super::logic::call_counters::CallCounters;
 use super::server::polls::BlockingHistory;
-use super::{CallControl, Headers, MalformedField};
+use super::{CallControl, Headers, MalformedField, Runner};
 use crate::directory::{MAX_METHODS, MethodRecord, ServiceRecord};
 use crate::identity::NodeId;
 use crate::wire::{Message, ReplyStatus};
@@ -170,7 +168,8 @@ impl Method {
     }
 
     /// Sets whether a handler that has started keeps running if its caller leaves, until its deadline
-    /// or until the node stops.
+    /// or until the node stops. It is [told](CallControl::cancelled), and a handler with streams is
+    /// dropped nevertheless.
     pub fn run_to_completion(mut self, on: bool) -> Self {
         self.runs_to_completion = on;
         self
@@ -179,23 +178,6 @@ impl Method {
 
 /// The future of a running handler.
 pub type HandlerFuture = Pin<Box<dyn Future<Output = Result<Answer, HandlerError>> + Send>>;
-
-/// The state of a call after its first poll.
-pub enum Handled {
-    /// The handler has returned.
-    Done(Result<Answer, HandlerError>),
-    /// The handler is pending. The task that continues the call polls the future again immediately.
-    Running(HandlerFuture),
-}
-
-impl std::fmt::Debug for Handled {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::Done(result) => f.debug_tuple("Done").field(result).finish(),
-            Self::Running(_) => f.write_str("Running"),
-        }
-    }
-}
 
 impl From<MalformedField> for HandlerError {
     fn from(error: MalformedField) -> Self {
@@ -209,46 +191,22 @@ pub const LEAF_DENIAL: &[u8] = b"not open to leaves";
 
 /// Runs the calls of one service.
 pub trait Handler: Send + Sync + 'static {
-    /// Starts a call. The future is dropped when the caller abandons the call.
+    /// Starts a call. The future is dropped at the deadline, and when the caller abandons the call
+    /// unless the method [runs to completion](Method::run_to_completion).
     fn handle(&self, call: Incoming) -> HandlerFuture;
 
-    /// Starts a call and polls it once.
-    ///
-    /// A handler whose calls usually complete immediately can override this to avoid creating a
-    /// future. `key` is the signature hash that the caller sent: one of the method's own hashes, or
-    /// its [types hash](Self::types_key).
-    fn start(&self, call: Incoming, key: [u8; 8]) -> Handled {
-        let _ = key;
-        let mut running = self.handle(call);
-        // No waker is needed, because a pending future is polled again by the task that takes it.
-        let mut cx = Context::from_waker(Waker::noop());
-        match catch_unwind(AssertUnwindSafe(|| running.as_mut().poll(&mut cx))) {
-            Ok(Poll::Ready(result)) => Handled::Done(result),
-            Ok(Poll::Pending) => Handled::Running(running),
-            Err(panic) => Handled::Done(Err(panic_error(&*panic))),
-        }
+    /// Creates a [`Runner`] for the method at this index in [`Service::methods`], which then replaces
+    /// [`handle`](Self::handle). A connection reuses it, so it can keep what calls have in common.
+    /// `key` is the [signature hash](Incoming::key) of all its calls.
+    fn runner(&self, method: usize, key: [u8; 8]) -> Option<Box<dyn Runner>> {
+        let _ = (method, key);
+        None
     }
 
-    /// Like [`start`](Self::start), but a pending call need not be polled until `waker` is woken.
-    fn start_with_waker(&self, call: Incoming, key: [u8; 8], waker: &Waker) -> Handled {
-        let handled = self.start(call, key);
-        if let Handled::Running(_) = handled {
-            waker.wake_by_ref();
-        }
-        handled
-    }
-
-    /// Whether the handler must see calls in their order of arrival. If so, a call that needs a
-    /// task of its own is first passed to [`prepare`](Self::prepare).
+    /// Whether the handler must see calls in their order of arrival. If so, a call that may block
+    /// is still created on the network reader task, and only polled in a task of its own.
     fn keeps_order(&self) -> bool {
         false
-    }
-
-    /// Like [`start`](Self::start), but must not poll the call, which may block. Called on the
-    /// network reader task.
-    fn prepare(&self, call: Incoming, key: [u8; 8]) -> Handled {
-        let _ = key;
-        Handled::Running(self.handle(call))
     }
 
     /// An alternative signature hash for the method at this index in [`Service::methods`], covering
@@ -264,7 +222,8 @@ pub trait Handler: Send + Sync + 'static {
     /// Whether the handler forwards its calls to other nodes, which check the signature hashes.
     ///
     /// Such a handler receives calls with any hash, and must enforce each call's deadline itself.
-    /// Forwarding the request with the same deadline is enough. This method must not block or
+    /// Forwarding the request with the same deadline is enough. Each call is polled on arrival, in
+    /// order, so its first poll must not block. This method must not block or
     /// panic.
     fn passes_calls_on(&self) -> bool {
         false
@@ -335,6 +294,9 @@ pub(super) fn panic_error(panic: &(dyn Any + Send)) -> HandlerError {
 pub struct Incoming {
     /// The index of the method in [`Service::methods`].
     pub method: usize,
+    /// The signature hash that the caller sent: one of the method's own, or its
+    /// [types hash](Handler::types_key).
+    pub key: [u8; 8],
     /// The encoded arguments.
     pub body: Bytes,
     /// The headers of the request.

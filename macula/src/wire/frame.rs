@@ -132,83 +132,94 @@ pub(crate) fn total_len(chunks: &[Bytes]) -> usize {
 
 /// Bounds-checked reader for the fields of a message.
 #[derive(Debug)]
-pub(super) struct FieldReader(Bytes);
+pub(super) struct FieldReader {
+    bytes: Bytes,
+    /// The number of bytes that were read. Moving it is cheaper than advancing `bytes`.
+    position: usize,
+}
 
 impl FieldReader {
     #[inline]
     pub(super) fn new(bytes: Bytes) -> Self {
-        Self(bytes)
+        Self { bytes, position: 0 }
     }
 
-    #[inline]
+    #[inline(always)]
+    fn unread(&self) -> &[u8] {
+        self.bytes.get(self.position..).unwrap_or_default()
+    }
+
+    #[inline(always)]
     pub(super) fn u8(&mut self) -> Result<u8, WireError> {
-        self.0.try_get_u8().map_err(|_| WireError::Truncated)
+        self.array().map(u8::from_le_bytes)
     }
 
-    #[inline]
+    #[inline(always)]
     pub(super) fn u16(&mut self) -> Result<u16, WireError> {
-        self.0.try_get_u16_le().map_err(|_| WireError::Truncated)
+        self.array().map(u16::from_le_bytes)
     }
 
-    #[inline]
+    #[inline(always)]
     pub(super) fn u64(&mut self) -> Result<u64, WireError> {
-        self.0.try_get_u64_le().map_err(|_| WireError::Truncated)
+        self.array().map(u64::from_le_bytes)
     }
 
-    #[inline]
+    #[inline(always)]
     pub(super) fn array<const N: usize>(&mut self) -> Result<[u8; N], WireError> {
-        let mut array = [0; N];
-        self.0.try_copy_to_slice(&mut array).map_err(|_| WireError::Truncated)?;
+        let array = *self.unread().first_chunk().ok_or(WireError::Truncated)?;
+        self.position += N;
         Ok(array)
     }
 
     /// A LEB128 number of at most ten bytes.
-    #[inline]
+    #[inline(always)]
     pub(super) fn varint(&mut self) -> Result<u64, WireError> {
         let mut value = 0;
-        for (index, &byte) in self.0.iter().take(10).enumerate() {
-            let shift = 7 * index;
-            if shift == 63 && byte > 1 {
-                return Err(WireError::BadField);
-            }
+        for shift in (0..63).step_by(7) {
+            let byte = self.u8()?;
             value |= u64::from(byte & 0x7f) << shift;
             if byte < 0x80 {
-                self.0.advance(index + 1);
                 return Ok(value);
             }
         }
-        Err(WireError::Truncated)
+
+        match self.u8()? {
+            last @ 0..=1 => Ok(value | u64::from(last) << 63),
+            _ => Err(WireError::BadField),
+        }
     }
 
     /// The next `length` bytes, without a copy.
     pub(super) fn bytes(&mut self, length: u64) -> Result<Bytes, WireError> {
-        match usize::try_from(length) {
-            Ok(length) if length <= self.0.len() => Ok(self.0.split_to(length)),
-            _ => Err(WireError::Truncated),
-        }
+        let length = usize::try_from(length).ok().filter(|length| *length <= self.unread().len());
+        let start = self.position;
+        self.position += length.ok_or(WireError::Truncated)?;
+        Ok(self.bytes.slice(start..self.position))
     }
 
     /// A duration in microseconds.
-    #[inline]
+    #[inline(always)]
     pub(super) fn micros(&mut self) -> Result<Duration, WireError> {
         self.varint().map(Duration::from_micros)
     }
 
     /// The remaining bytes.
     #[inline]
-    pub(super) fn rest(self) -> Bytes {
-        self.0
+    pub(super) fn rest(mut self) -> Bytes {
+        self.bytes.advance(self.position);
+        self.bytes
     }
 
     /// Fails if there are trailing bytes.
     pub(super) fn end(self) -> Result<(), WireError> {
-        if self.0.is_empty() { Ok(()) } else { Err(WireError::Trailing) }
+        if self.unread().is_empty() { Ok(()) } else { Err(WireError::Trailing) }
     }
 }
 
 #[inline]
 pub(super) fn put_micros(out: &mut Vec<u8>, duration: Duration) {
-    put_varint(out, u64::try_from(duration.as_micros()).unwrap_or(u64::MAX));
+    let whole_seconds = duration.as_secs().saturating_mul(1_000_000);
+    put_varint(out, whole_seconds.saturating_add(duration.subsec_micros().into()));
 }
 
 #[inline]

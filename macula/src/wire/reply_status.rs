@@ -30,7 +30,7 @@ pub(crate) enum ReplyStatus {
     ReplyTooLarge { limit: u64 },
     /// The handler panicked; the body contains the panic message.
     Panicked,
-    /// The handler started, and was aborted before it returned.
+    /// The call was cancelled, or its handler was aborted before it returned.
     Aborted,
     /// The handler ran, and its result could not be serialized; the body contains the reason.
     ReplyUnwritable,
@@ -50,6 +50,8 @@ pub(crate) enum ReplyStatus {
     /// The server forwarded the call and does not know whether it ran, or its status is unknown.
     /// The body contains the reason.
     OutcomeUnknown,
+    /// The handler started, and was aborted at the call's deadline.
+    TimedOut,
 }
 
 impl ReplyStatus {
@@ -86,6 +88,7 @@ impl ReplyStatus {
             Self::InputUnreadable => out.push(16),
             Self::Idle => out.push(17),
             Self::OutcomeUnknown => out.push(18),
+            Self::TimedOut => out.push(19),
         }
     }
 
@@ -111,6 +114,7 @@ impl ReplyStatus {
             16 => Self::InputUnreadable,
             17 => Self::Idle,
             18 => Self::OutcomeUnknown,
+            19 => Self::TimedOut,
             _ => return Ok(None),
         }))
     }

@@ -49,6 +49,7 @@ tags! {
     39 => RequiredVersion,
     40 => ReadableTypes,
     41 => CastRestarts,
+    42 => MethodError,
 }
 
 // Encodings
@@ -69,6 +70,11 @@ pub(crate) struct PublicErrors;
 pub(crate) struct ReadsStream;
 
 // Calls
+
+/// In a reply: the method has returned an error. So a proxy, a cast and a straggler can tell a
+/// success without decoding it.
+#[derive(Deserialize, Serialize)]
+pub(crate) struct MethodError;
 
 /// What a [request](super::payload::reflection) asks about a method, instead of running it.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]

@@ -10,7 +10,6 @@
 //! A hub that drains or stops first asks its leaves to move to other hubs: see `handover.rs`.
 
 use std::sync::{Arc, OnceLock, Weak};
-use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -20,7 +19,7 @@ use macula::Mesh;
 use macula::fleet::{FORWARD, MULTICAST};
 use macula::rpc::admission::Gate;
 use macula::rpc::{
-    Answer, Handled, Handler, HandlerError, HandlerFuture, Incoming, Method, Service, StopReason,
+    Answer, Handler, HandlerError, HandlerFuture, Incoming, Method, Service, StopReason,
 };
 use nebula_util::discard::Discard as _;
 
@@ -161,26 +160,6 @@ impl Handler for HubService {
             (None, Some(LOOKUP)) => std::future::ready(encode(&Listing::default())).boxed(),
             _ => std::future::ready(Err(HandlerError::Draining)).boxed(),
         }
-    }
-
-    fn start_with_waker(&self, call: Incoming, _: [u8; 8], waker: &Waker) -> Handled {
-        let mut running = self.handle(call);
-        match running.poll_unpin(&mut Context::from_waker(waker)) {
-            Poll::Ready(result) => Handled::Done(result),
-            Poll::Pending => Handled::Running(running),
-        }
-    }
-
-    fn keeps_order(&self) -> bool {
-        true
-    }
-
-    /// A forwarded call is sent in its first poll, which does not block.
-    fn prepare(&self, call: Incoming, key: [u8; 8]) -> Handled {
-        if wire_id(&call) == Some(FORWARD) {
-            return self.start_with_waker(call, key, Waker::noop());
-        }
-        Handled::Running(self.handle(call))
     }
 
     fn passes_calls_on(&self) -> bool {

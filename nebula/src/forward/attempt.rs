@@ -25,6 +25,7 @@ use crate::call::reply::NodeRef;
 use crate::call::routing::failover::rules_out_crash;
 use crate::call::routing::health::Ticket;
 use crate::call::routing::outcome::Outcome;
+use crate::contract::fields::MethodError;
 use crate::contract::fields::{RunTime, WantsReport};
 use crate::serve::admission::sequencer::Position;
 
@@ -131,9 +132,7 @@ impl ForwardedCall<'_> {
         let mut outcome = attempt.outcome.lock();
         // For a reply stream, `record_item` has already set the outcome from the last item.
         if *outcome == Outcome::Inconclusive {
-            let is_error =
-                attempt.is_error(&answer.body, |return_type| return_type.reply_is_result);
-            *outcome = Outcome::from_reply(is_error);
+            *outcome = Outcome::from_reply(answer.headers.has_field::<MethodError>());
         }
         Ok((answer, *outcome))
     }

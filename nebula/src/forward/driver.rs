@@ -119,14 +119,6 @@ impl ForwardedCall<'_> {
                     }
                     driver.start(index).await
                 }
-                Event::Step(Step::CancelRival) => {
-                    // The method may have run there, whatever the older attempt reports.
-                    if let Some(rival) = driver.attempts.pop() {
-                        let why = format!("{}: cancelled", self.hop.location(rival.target));
-                        driver.lost.get_or_insert(LostAttempt { why, has_crashed: false });
-                    }
-                    true
-                }
                 Event::Step(Step::Refresh { is_new_round }) => {
                     if is_new_round {
                         driver.route.begin_round(self, Instant::now());

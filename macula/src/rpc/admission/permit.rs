@@ -56,6 +56,14 @@ impl Permit {
         }
     }
 
+    /// Like [`observe`](Self::observe), for a method whose calls are too fast to be congested.
+    #[inline]
+    pub(crate) fn observe_if_sampled(&mut self, method: u64, call: &CallControl, now: Instant) {
+        if self.started_at.is_some() || self.observation.is_some() {
+            self.observe_at(method, call, || now);
+        }
+    }
+
     /// Records that the handler has returned. Without this, an adaptive gate counts the call as
     /// cancelled.
     #[inline]

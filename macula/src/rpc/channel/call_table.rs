@@ -1,136 +1,217 @@
+//! The slots of a connection's outgoing requests.
+//!
+//! A request's id names its slot: the table is a ring, indexed by the id modulo its length. Ids
+//! ascend, and skip the slots that are still occupied. So an id is never reused, and a late,
+//! duplicate or forged reply matches no call and is only counted.
+//!
+//! Requests on dedicated streams have odd ids, and requests on the lane (the shared stream) have even
+//! ids. A cancellation is always sent on the lane, so it can overtake only a request with an odd id.
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
-use std::collections::hash_map::Entry;
-use std::fmt::Debug;
-use std::hash::{BuildHasherDefault, Hasher};
 use std::sync::Arc;
 use std::task::{Poll, Waker};
 
-/// A connection's in-flight requests, and the results that their callers have not polled yet.
-///
-/// Ids are never reused within a table, so a late, duplicate or unexpected reply matches no call
-/// and is only counted. Requests on dedicated streams have odd ids, and requests on the lane (the
-/// shared stream) have even ids. A cancellation is always sent on the lane, so it can overtake only
-/// a request on a dedicated stream.
-///
-/// Results are stored in the table, so that a call needs no channel of its own.
+use crate::rpc::CompletionQueue;
+
+const MIN_SLOTS: usize = 4;
+
+/// A longer table frees its memory when it becomes empty.
+const MAX_IDLE_SLOTS: usize = 512;
+
+/// A connection's requests in flight. A result stays in its slot until the caller polls it, so that
+/// a call needs no channel of its own.
 #[derive(Debug)]
 pub(crate) struct CallTable<W, E> {
     next_id: u64,
-    calls: CallMap<CallTableEntry<W, E>>,
+    /// The length is zero or a power of two, and at most half of the slots are occupied.
+    slots: Vec<Slot<W, E>>,
+    occupied: usize,
     /// The number of calls awaiting a reply.
     waiting: usize,
     unclaimed: u64,
     closed: bool,
 }
 
-/// Ids are sequential and chosen by this node, so no peer can cause collisions. No result depends
-/// on the order of this map.
-#[expect(clippy::disallowed_types, reason = "entries are sorted wherever several are returned")]
-type CallMap<T> = std::collections::HashMap<u64, T, BuildHasherDefault<IdHasher>>;
+#[derive(Debug)]
+struct Slot<W, E> {
+    id: u64,
+    state: State<W, E>,
+}
 
 #[derive(Debug)]
-enum CallTableEntry<W, E> {
-    Waiting(W, Recipient<E>),
-    /// Temporary state between `Waiting` and `Completed`.
-    Completing,
+enum State<W, E> {
+    Free,
+    Waiting(W, Recipient),
     Completed(E),
 }
 
-/// Where the result of a call goes.
+/// Who learns that a call has completed.
 #[derive(Debug)]
-pub(crate) enum Recipient<E> {
-    /// It stays in the table until this task polls it.
+pub(crate) enum Recipient {
     Task(Waker),
-    /// It leaves the table, with this index.
-    Sink(Arc<dyn ResultSink<E>>, usize),
+    /// The queue of a multicast call, which gets this index.
+    Queue(Arc<CompletionQueue>, usize),
 }
 
-/// Collects the results of several calls. Both methods return the task to wake, if any.
-pub(crate) trait ResultSink<E>: Debug + Send + Sync {
-    fn push(&self, index: usize, result: E) -> Option<Waker>;
-    /// Stops holding results back for a batch.
-    fn flush(&self) -> Option<Waker>;
+/// The result of a call, as far as it decides when the caller is woken.
+pub(crate) trait CallResult {
+    fn is_failure(&self) -> bool;
 }
 
-/// A table above this capacity frees its memory when it becomes empty.
-const MAX_IDLE_CAPACITY: usize = 1024;
-
-impl<W, E> CallTable<W, E> {
+impl<W, E: CallResult> CallTable<W, E> {
     pub(crate) fn new() -> Self {
-        Self { next_id: 2, calls: CallMap::default(), waiting: 0, unclaimed: 0, closed: false }
+        Self { next_id: 2, slots: Vec::new(), occupied: 0, waiting: 0, unclaimed: 0, closed: false }
     }
 
-    /// Adds a request and returns its id, or `None` if the table is closed. `has_dedicated_stream`
-    /// means that the request is sent on a dedicated stream.
+    /// Adds a request and returns its id, or `None` if the table is closed.
+    #[inline]
     pub(crate) fn insert(
         &mut self,
         waiter: W,
         has_dedicated_stream: bool,
-        recipient: Recipient<E>,
+        recipient: Recipient,
     ) -> Option<u64> {
         if self.closed {
             return None;
         }
-        let id = self.next_id + u64::from(has_dedicated_stream);
-        self.next_id += 2;
-        self.calls.insert(id, CallTableEntry::Waiting(waiter, recipient));
-        self.waiting += 1;
-        Some(id)
+        if self.occupied * 2 >= self.slots.len() {
+            self.grow();
+        }
+
+        loop {
+            let id = self.next_id + u64::from(has_dedicated_stream);
+            self.next_id += 2;
+            let index = self.index(id);
+            let slot = &mut self.slots[index];
+            if matches!(slot.state, State::Free) {
+                *slot = Slot { id, state: State::Waiting(waiter, recipient) };
+                self.occupied += 1;
+                self.waiting += 1;
+                return Some(id);
+            }
+        }
+    }
+
+    /// Doubles the ring. Ids with different slots still have different slots afterwards.
+    #[cold]
+    fn grow(&mut self) {
+        let length = (self.slots.len() * 2).max(MIN_SLOTS);
+        let free = (0..length).map(|_| Slot { id: 0, state: State::Free }).collect();
+        for slot in std::mem::replace(&mut self.slots, free) {
+            if !matches!(slot.state, State::Free) {
+                let index = self.index(slot.id);
+                self.slots[index] = slot;
+            }
+        }
+    }
+
+    #[inline]
+    fn index(&self, id: u64) -> usize {
+        (id / 2) as usize & self.slots.len().wrapping_sub(1)
+    }
+
+    #[inline]
+    fn state(&self, id: u64) -> Option<&State<W, E>> {
+        self.slots.get(self.index(id)).filter(|slot| slot.id == id).map(|slot| &slot.state)
+    }
+
+    #[inline]
+    fn state_mut(&mut self, id: u64) -> Option<&mut State<W, E>> {
+        let index = self.index(id);
+        self.slots.get_mut(index).filter(|slot| slot.id == id).map(|slot| &mut slot.state)
     }
 
     /// Completes the call with the result of `to_result`. Returns the caller's waker, to be woken
     /// after the table is unlocked, or `None` if no call with this id is pending.
+    #[inline]
     pub(crate) fn complete(&mut self, id: u64, to_result: impl FnOnce(W) -> E) -> Option<Waker> {
-        let waker = self.try_complete(id, to_result);
-        if waker.is_none() {
+        let state = self.state_mut(id).filter(|state| matches!(state, State::Waiting(..)));
+        let Some(state) = state else {
             self.unclaimed += 1;
-        }
-        waker
+            return None;
+        };
+        let State::Waiting(waiter, recipient) = std::mem::replace(state, State::Free) else {
+            return None;
+        };
+
+        let result = to_result(waiter);
+        let is_failure = result.is_failure();
+        *state = State::Completed(result);
+        self.waiting -= 1;
+        Some(match recipient {
+            Recipient::Task(waker) => waker,
+            Recipient::Queue(queue, index) => {
+                queue.push(index, is_failure).unwrap_or_else(|| Waker::noop().clone())
+            }
+        })
     }
 
     /// Finds the pending call that a peer's message refers to. Counts the message as unclaimed if
     /// there is none.
     pub(crate) fn find(&mut self, id: u64) -> Option<&mut W> {
-        if self.find_waiting(id).is_none() {
-            self.unclaimed += 1;
-        }
-        self.find_waiting(id)
-    }
-
-    /// The pending call with this id.
-    pub(crate) fn peek(&self, id: u64) -> Option<&W> {
-        match self.calls.get(&id) {
-            Some(CallTableEntry::Waiting(waiter, _)) => Some(waiter),
+        self.unclaimed += u64::from(self.peek(id).is_none());
+        match self.state_mut(id)? {
+            State::Waiting(waiter, _) => Some(waiter),
             _ => None,
         }
     }
 
-    /// Removes a completed call and returns its result. While the call is pending, `waker` replaces
-    /// its waker. Returns `Ready(None)` for an unknown id.
-    pub(crate) fn poll(&mut self, id: u64, waker: &Waker) -> Poll<Option<E>> {
-        match self.calls.get_mut(&id) {
-            Some(CallTableEntry::Waiting(_, recipient @ Recipient::Sink(..))) => {
-                *recipient = Recipient::Task(waker.clone());
-                Poll::Pending
-            }
-            Some(CallTableEntry::Waiting(_, Recipient::Task(stored_waker))) => {
-                stored_waker.clone_from(waker);
-                Poll::Pending
-            }
-            _ => match self.remove(id) {
-                Some(CallTableEntry::Completed(result)) => Poll::Ready(Some(result)),
-                _ => Poll::Ready(None),
-            },
+    /// The pending call with this id.
+    #[inline]
+    pub(crate) fn peek(&self, id: u64) -> Option<&W> {
+        match self.state(id)? {
+            State::Waiting(waiter, _) => Some(waiter),
+            _ => None,
         }
     }
 
-    /// Removes a call that its caller has abandoned. Returns `false` if the call has already
-    /// completed.
+    /// Frees the slot of a completed call, and returns its result. While the call is pending,
+    /// `waker` replaces the waker of its task. Returns `Ready(None)` for an unknown id.
+    #[inline]
+    pub(crate) fn poll(&mut self, id: u64, waker: &Waker) -> Poll<Option<E>> {
+        if let Some(State::Waiting(_, recipient)) = self.state_mut(id) {
+            if let Recipient::Task(stored) = recipient {
+                stored.clone_from(waker);
+            }
+            return Poll::Pending;
+        }
+
+        Poll::Ready(match self.free(id) {
+            State::Completed(result) => Some(result),
+            _ => None,
+        })
+    }
+
+    /// Frees the slot of a completed call if `take` returns something from its result.
+    #[inline]
+    pub(crate) fn take_if<T>(
+        &mut self,
+        id: u64,
+        take: impl FnOnce(&mut E) -> Option<T>,
+    ) -> Option<T> {
+        let State::Completed(result) = self.state_mut(id)? else { return None };
+        let taken = take(result)?;
+        self.free(id);
+        Some(taken)
+    }
+
+    /// Frees the slot of a call that its caller has abandoned. Returns `false` if the call has
+    /// already completed.
     pub(crate) fn forget(&mut self, id: u64) -> bool {
-        let was_pending = matches!(self.remove(id), Some(CallTableEntry::Waiting(..)));
+        let was_pending = matches!(self.free(id), State::Waiting(..));
         self.waiting -= usize::from(was_pending);
         was_pending
+    }
+
+    #[inline]
+    fn free(&mut self, id: u64) -> State<W, E> {
+        let Some(state) = self.state_mut(id) else { return State::Free };
+        let state = std::mem::replace(state, State::Free);
+        self.occupied -= usize::from(!matches!(state, State::Free));
+        if self.occupied == 0 && self.slots.len() > MAX_IDLE_SLOTS {
+            self.slots = Vec::new();
+        }
+        state
     }
 
     /// Completes the pending calls for which `matches` is true, in id order, and returns their ids
@@ -141,7 +222,7 @@ impl<W, E> CallTable<W, E> {
         mut to_result: impl FnMut(W) -> E,
     ) -> Vec<(u64, Waker)> {
         let matching = self.waiting_ids(matches).into_iter();
-        matching.filter_map(|id| Some((id, self.try_complete(id, &mut to_result)?))).collect()
+        matching.filter_map(|id| Some((id, self.complete(id, &mut to_result)?))).collect()
     }
 
     /// Completes all calls and closes the table. Returns the ids and wakers of the calls.
@@ -158,18 +239,18 @@ impl<W, E> CallTable<W, E> {
 
     /// All pending calls.
     pub(crate) fn pending(&self) -> impl Iterator<Item = &W> {
-        self.calls.values().filter_map(|state| match state {
-            CallTableEntry::Waiting(waiter, _) => Some(waiter),
-            CallTableEntry::Completing | CallTableEntry::Completed(_) => None,
+        self.slots.iter().filter_map(|slot| match &slot.state {
+            State::Waiting(waiter, _) => Some(waiter),
+            State::Free | State::Completed(_) => None,
         })
     }
 
-    /// The waker of a pending call.
+    /// The task that waits for a pending call. A queue stops holding its results back.
     pub(crate) fn waker(&self, id: u64) -> Option<Waker> {
-        match self.calls.get(&id)? {
-            CallTableEntry::Waiting(_, Recipient::Task(waker)) => Some(waker.clone()),
-            CallTableEntry::Waiting(_, Recipient::Sink(sink, _)) => sink.flush(),
-            CallTableEntry::Completing | CallTableEntry::Completed(_) => None,
+        match self.state(id)? {
+            State::Waiting(_, Recipient::Task(waker)) => Some(waker.clone()),
+            State::Waiting(_, Recipient::Queue(queue, _)) => queue.flush(),
+            State::Free | State::Completed(_) => None,
         }
     }
 
@@ -178,13 +259,13 @@ impl<W, E> CallTable<W, E> {
         self.waiting_ids(|_| true).into_iter().filter_map(|id| self.waker(id)).collect()
     }
 
-    /// Flushes the sinks of all pending calls, and returns the tasks to wake.
-    pub(crate) fn flush_sinks(&self) -> Vec<Waker> {
-        let flush = |entry: &CallTableEntry<W, E>| match entry {
-            CallTableEntry::Waiting(_, Recipient::Sink(sink, _)) => sink.flush(),
+    /// Flushes the queues of all pending calls, and returns the tasks to wake.
+    pub(crate) fn flush_queues(&self) -> Vec<Waker> {
+        let flush = |slot: &Slot<W, E>| match &slot.state {
+            State::Waiting(_, Recipient::Queue(queue, _)) => queue.flush(),
             _ => None,
         };
-        self.calls.values().filter_map(flush).collect()
+        self.slots.iter().filter_map(flush).collect()
     }
 
     /// The number of pending calls.
@@ -197,79 +278,13 @@ impl<W, E> CallTable<W, E> {
         self.unclaimed
     }
 
-    #[inline]
-    fn try_complete(&mut self, id: u64, to_result: impl FnOnce(W) -> E) -> Option<Waker> {
-        let Entry::Occupied(mut entry) = self.calls.entry(id) else { return None };
-        let (waiter, recipient) = match entry.insert(CallTableEntry::Completing) {
-            CallTableEntry::Waiting(waiter, recipient) => (waiter, recipient),
-            completed => {
-                entry.insert(completed);
-                return None;
-            }
-        };
-        self.waiting -= 1;
-        Some(match recipient {
-            Recipient::Task(waker) => {
-                entry.insert(CallTableEntry::Completed(to_result(waiter)));
-                waker
-            }
-            Recipient::Sink(sink, index) => {
-                entry.remove();
-                self.shrink_if_empty();
-                sink.push(index, to_result(waiter)).unwrap_or_else(|| Waker::noop().clone())
-            }
-        })
-    }
-
-    #[inline]
-    fn remove(&mut self, id: u64) -> Option<CallTableEntry<W, E>> {
-        let removed = self.calls.remove(&id);
-        self.shrink_if_empty();
-        removed
-    }
-
-    #[inline]
-    fn shrink_if_empty(&mut self) {
-        if self.calls.is_empty() && self.calls.capacity() > MAX_IDLE_CAPACITY {
-            self.calls = CallMap::default();
-        }
-    }
-
-    fn find_waiting(&mut self, id: u64) -> Option<&mut W> {
-        match self.calls.get_mut(&id) {
-            Some(CallTableEntry::Waiting(waiter, _)) => Some(waiter),
-            _ => None,
-        }
-    }
-
     /// The ids of the pending calls for which `predicate` is true, in ascending order.
     fn waiting_ids(&self, predicate: impl Fn(&W) -> bool) -> Vec<u64> {
-        let is_match = |state: &CallTableEntry<W, E>| matches!(state, CallTableEntry::Waiting(w, _) if predicate(w));
-        let calls = self.calls.iter().filter(|(_, state)| is_match(state));
-        let mut waiting_ids: Vec<_> = calls.map(|(id, _)| *id).collect();
-        waiting_ids.sort();
-        waiting_ids
-    }
-}
-
-/// Fibonacci hashing for sequential ids (Knuth, "The Art of Computer Programming", volume 3, 6.4).
-/// The map uses bits from both halves of the hash.
-#[derive(Debug, Default)]
-struct IdHasher(u64);
-
-impl Hasher for IdHasher {
-    fn finish(&self) -> u64 {
-        self.0.rotate_left(26)
-    }
-
-    fn write_u64(&mut self, number: u64) {
-        self.0 = number.wrapping_mul(0x9e37_79b9_7f4a_7c15);
-    }
-
-    fn write(&mut self, bytes: &[u8]) {
-        for byte in bytes {
-            self.write_u64(self.0 ^ u64::from(*byte));
-        }
+        let is_match =
+            |slot: &&Slot<W, E>| matches!(&slot.state, State::Waiting(call, _) if predicate(call));
+        let mut ids = Vec::from_iter(self.slots.iter().filter(is_match).map(|slot| slot.id));
+        ids.sort_unstable();
+        ids
     }
 }
 
@@ -417,11 +432,11 @@ mod tests {
         let ids: Vec<_> = (0..10_000)
             .filter_map(|n| table.insert(n, false, Recipient::Task(waker.clone())))
             .collect();
-        assert!(table.calls.capacity() >= 10_000);
+        assert!(table.slots.len() >= 10_000);
         for id in ids {
             let _ = table.complete(id, |waiter| waiter);
             assert!(table.poll(id, waker).is_ready());
         }
-        assert_eq!(table.calls.capacity(), 0);
+        assert_eq!(table.slots.len(), 0);
     }
 }

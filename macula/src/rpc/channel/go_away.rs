@@ -69,8 +69,8 @@ impl Channel {
         })
     }
 
-    /// Records that a started request finished without a reply: its `deadline` passed, or the peer
-    /// did not read the whole reply. The caller may wait until `deadline`.
+    /// Records that a started request finished without a reply, because the peer did not read
+    /// the whole reply. The caller may wait until `deadline`.
     pub(crate) fn record_unanswered(&self, deadline: Instant) {
         let until = self.link.age_at(deadline + DEADLINE_TOLERANCE);
         self.go_away.unanswered_until_ms.fetch_max(until, Ordering::SeqCst);

@@ -1,12 +1,11 @@
 //! Authorizes the requests of a peer, and aborts its streams when it loses their permission.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 
 use super::Channel;
-use crate::rpc::logic::service_table::ServiceTable;
 use crate::rpc::signed::Origin;
 use crate::rpc::{LEAF_DENIAL, Method, Service};
 use crate::transport::link::PeerLink;
@@ -20,10 +19,6 @@ use crate::trust::store::TrustStore;
 pub(super) struct Grants {
     principal: Principal,
     policy: Option<Arc<AccessPolicy>>,
-    /// A cache of the methods that are permitted and need no entry in the audit log.
-    permitted: BTreeSet<u64>,
-    /// The version of the service table that `permitted` is valid for.
-    table_version: u64,
 }
 
 impl Grants {
@@ -37,8 +32,6 @@ impl Grants {
         Self {
             principal: Principal { node: link.peer.id, certificate },
             policy: policy.access.clone(),
-            permitted: BTreeSet::new(),
-            table_version: 0,
         }
     }
 
@@ -54,55 +47,39 @@ impl Channel {
         Permission::to_call(&service.name, &method.name, metadata, self.server.trust.method_access)
     }
 
-    /// Checks that the peer may call the method. The error is the reason for the reply.
+    /// Increases whenever [`authorize`](Self::authorize) may decide differently.
     #[inline]
+    pub(in crate::rpc) fn grants_version(&self) -> u64 {
+        self.grants_version.load(Ordering::Acquire)
+    }
+
+    /// Checks that the peer may call the method. Returns whether that also holds for its later
+    /// calls, because they need no entry in the audit log. The error is the reason for the reply.
     pub(in crate::rpc) fn authorize(
         &self,
-        table: &ServiceTable,
         service: &Service,
         method: &Method,
-    ) -> Result<(), Bytes> {
+    ) -> Result<bool, Bytes> {
         if self.link.is_leaf && !service.handler.is_open_to_leaves() {
             self.log_denied_call(None, method.id, "the service is not open to leaves");
             return Err(Bytes::from_static(LEAF_DENIAL));
         }
-        let grants = self.grants.lock();
-        if grants.table_version == table.version && grants.permitted.contains(&method.id) {
-            return Ok(());
-        }
-        drop(grants);
-        self.authorize_uncached(table, service, method)
-    }
 
-    #[cold]
-    fn authorize_uncached(
-        &self,
-        table: &ServiceTable,
-        service: &Service,
-        method: &Method,
-    ) -> Result<(), Bytes> {
         let permission = self.permission(service, method);
         let is_admin_call = matches!(permission, Some(Permission::Administer(..)));
-        let mut grants = self.grants.lock();
-        let checked = grants.check(permission);
-        if std::mem::replace(&mut grants.table_version, table.version) != table.version {
-            grants.permitted.clear();
-        }
-        if checked.is_ok() && !is_admin_call {
-            grants.permitted.insert(method.id);
-        }
-        let principal = grants.principal.clone();
-        drop(grants);
-        if let Err(denial) = checked {
-            self.server.trust.audit.record(&denial);
+        let checked = self.grants.lock().check(permission);
+        if let Err(denial) = &checked {
+            self.server.trust.audit.record(denial);
             if denial.is_enforced {
                 return Err(denial.to_reply());
             }
         }
+
         if is_admin_call {
+            let principal = self.grants.lock().principal.clone();
             log_admin_call(&principal, &service.name, &method.name);
         }
-        Ok(())
+        Ok(checked.is_ok() && !is_admin_call)
     }
 
     /// Like [`authorize`](Self::authorize), for a call that the peer has only forwarded.
@@ -155,6 +132,7 @@ impl Channel {
         let policy = |grants: &Grants| grants.policy.as_ref().map(Arc::as_ptr);
         if grants.principal != current.principal || policy(&grants) != policy(&current) {
             *grants = current;
+            self.grants_version.fetch_add(1, Ordering::Release);
         }
         drop(grants);
         if !has_policy && !has_new_identity {

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use tokio::time::{Instant, sleep_until};
 
 use super::Channel;
-use super::call_table::{CallTable, Recipient};
+use super::call_table::{CallResult, CallTable, Recipient};
 use super::quota::UnpacedCalls;
 use crate::rpc::{
     DeadlineBudget, DeadlineExtension, Headers, NotExtended, Phase, Response, RpcError,
@@ -34,11 +34,17 @@ pub(crate) struct PendingCall {
 
 /// The result of a request, until its caller polls it.
 #[derive(Debug)]
-pub struct CompletedCall {
+pub(crate) struct CompletedCall {
     /// The reply or the error.
-    pub response: Response,
+    pub(crate) response: Response,
     /// The arrival time of the reply, if there was one.
-    pub replied: Option<Instant>,
+    pub(crate) replied: Option<Instant>,
+}
+
+impl CallResult for CompletedCall {
+    fn is_failure(&self) -> bool {
+        self.response.result.is_err()
+    }
 }
 
 impl PendingCall {
@@ -114,7 +120,7 @@ impl Channel {
         &self,
         call: PendingCall,
         has_dedicated_stream: bool,
-        recipient: Recipient<CompletedCall>,
+        recipient: Recipient,
         check_at: Instant,
         unpaced_cost: u64,
     ) -> Option<u64> {
@@ -140,28 +146,44 @@ impl Channel {
         }
     }
 
-    /// Fails expired requests until the connection closes.
+    /// The connection's timer. It runs until the connection has closed, and the handlers that
+    /// outlive their caller have finished.
     pub(super) async fn enforce_deadlines(self: Arc<Self>) {
         loop {
-            let rescheduled = self.rescheduled.notified();
-            let due = self.calls().next_check;
+            let is_closed = self.link.is_closed();
+            if is_closed && self.running.is_empty() {
+                return;
+            }
+
+            let outgoing = self.calls().next_check.filter(|_| !is_closed);
+            let incoming = self.running.next_check();
             let next_check = async {
-                match due {
+                match outgoing.into_iter().chain(incoming).min() {
                     Some(due) => sleep_until(due).await,
                     None => std::future::pending().await,
                 }
             };
+
             tokio::select! {
                 biased;
-                () = self.link.closed.cancelled() => return,
-                () = rescheduled => {}
-                () = next_check => self.fail_expired(),
+                () = self.link.closed.cancelled(), if !is_closed => {}
+                () = self.server.stopped.cancelled(), if is_closed => return self.abort_handlers(),
+                () = self.server.services_changed.notified(), if incoming.is_some() => {
+                    self.running.unbind();
+                }
+                () = self.rescheduled.notified() => {}
+                () = next_check => {
+                    let now = Instant::now();
+                    if outgoing.is_some_and(|due| due <= now) {
+                        self.fail_expired(now);
+                    }
+                    self.running.check(now);
+                }
             }
         }
     }
 
-    fn fail_expired(&self) {
-        let now = Instant::now();
+    fn fail_expired(&self, now: Instant) {
         let (expired, flushed) = {
             let mut calls = self.calls();
             let expired = calls.complete_if(
@@ -169,7 +191,7 @@ impl Channel {
                 |call| call.end(Err(RpcError::Deadline { phase: Phase::Run })),
             );
             calls.next_check = calls.pending().map(|call| call.budget.deadline()).min();
-            (expired, calls.flush_sinks())
+            (expired, calls.flush_queues())
         };
         flushed.into_iter().for_each(std::task::Waker::wake);
         if expired.is_empty() {

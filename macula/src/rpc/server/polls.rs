@@ -43,11 +43,20 @@ const MAX_BLOCKING_GAP: Duration = Duration::from_millis(500);
 /// is responsive.
 const LOG_THRESHOLD: Duration = Duration::from_millis(200);
 
-/// History of a method's blocking polls.
+/// The longest call that counts as fast.
+pub(super) const FAST_CALL: Duration = Duration::from_millis(2);
+
+/// A method is fast from this score on. A fast call adds one, up to twice as much, and a slow call
+/// takes two, so that a few preempted calls change nothing.
+const FAST_SCORE: u32 = 128;
+
+/// History of a method's blocking polls, and of the duration of its calls.
 #[derive(Debug, Default)]
 pub(crate) struct BlockingHistory {
     /// The number of upcoming calls to treat as blocking.
     blocking_calls_left: AtomicU32,
+    /// See [`FAST_SCORE`]. Concurrent calls may lose updates.
+    fast_score: AtomicU32,
     /// Whether the polls behind that count have really blocked, and for long. Only then do other
     /// tasks move to another thread, whose allocator arena grows as large as the first one's.
     is_confirmed: AtomicBool,
@@ -60,6 +69,27 @@ pub(crate) struct BlockingHistory {
 }
 
 impl BlockingHistory {
+    /// Whether nearly all recent calls that had to wait were fast.
+    #[inline]
+    pub(super) fn is_fast(&self) -> bool {
+        self.fast_score.load(Relaxed) >= FAST_SCORE
+    }
+
+    /// Counts a call that has ended after it had to wait.
+    #[inline]
+    pub(super) fn record_pending_call(&self, was_fast: bool) {
+        let score = self.fast_score.load(Relaxed);
+        let next = if was_fast { (score + 1).min(2 * FAST_SCORE) } else { score.saturating_sub(2) };
+        if next != score {
+            self.fast_score.store(next, Relaxed);
+        }
+    }
+
+    /// Notes that a call of a method that seemed fast is still running after [`FAST_CALL`].
+    pub(super) fn record_slow_call(&self) {
+        self.record_pending_call(false);
+    }
+
     /// Counts a starting call, and returns whether to treat it as blocking.
     pub(super) fn count_call(&self) -> bool {
         let calls_left = self.blocking_calls_left.load(Relaxed);
@@ -115,7 +145,7 @@ impl BlockingHistory {
 pub(super) struct PollTimer {
     service: Arc<Service>,
     method_index: usize,
-    first_poll_blocks: bool,
+    pub(super) first_poll_blocks: bool,
     thread: BlockingThread,
 }
 
@@ -132,8 +162,9 @@ impl PollTimer {
         Self { service, method_index, first_poll_blocks, thread: BlockingThread::default() }
     }
 
-    pub(super) fn method(&self) -> Option<&Method> {
-        self.service.methods.get(self.method_index)
+    /// Gives up a wait for a thread.
+    pub(super) fn stop_waiting(&mut self) {
+        self.thread.stop_waiting();
     }
 
     /// Also returns when the poll ended, and whether it was slow. A call that `has_streams` is polled

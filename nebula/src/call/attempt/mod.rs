@@ -8,12 +8,12 @@ pub(crate) mod local;
 mod local_admission;
 mod local_handler;
 pub(crate) mod remote;
-pub(crate) mod request;
 mod round_trip;
 
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use bytes::Bytes;
 use macula::identity::NodeId;
 use macula::rpc::{Headers, Progress};
 use nebula_util::discard::Discard as _;
@@ -28,14 +28,12 @@ use crate::call::outcome::failed::FailedAttempt;
 use crate::call::plan::CallPlan;
 use crate::call::plan::calling_node::CallingNode;
 use crate::call::reply::NodeRef;
-use crate::cluster::logic::snapshot::Path;
-use crate::contract::payload::values::CallPayload;
+use crate::cluster::logic::snapshot::{Path, path_to};
 
 /// An in-flight attempt. Dropping it cancels the attempt.
 pub(crate) enum RunningAttempt {
     Local(LocalAttempt),
-    /// Boxed, so that it is never moved, and a driver stays in the allocator's small size classes.
-    Remote(Box<RemoteAttempt>),
+    Remote(RemoteAttempt),
 }
 
 /// The result of an attempt: the reply headers, with the reply in the payload, or the error.
@@ -48,6 +46,7 @@ impl RunningAttempt {
     /// # Errors
     ///
     /// Returns an error message if the arguments cannot be sent.
+    #[inline(always)]
     pub(crate) fn start(
         local_node: Option<&Arc<CallingNode>>,
         plan: &CallPlan,
@@ -75,7 +74,7 @@ impl RunningAttempt {
         let Some(local_node) = local_node else {
             return Err("the client has no node to send the arguments from".to_owned());
         };
-        let attempt = RemoteAttempt::new(local_node, plan, node, args, options)?;
+        let attempt = RemoteAttempt::start(local_node, plan, node, args, options)?;
         Ok(Self::Remote(attempt))
     }
 
@@ -83,7 +82,7 @@ impl RunningAttempt {
     pub(crate) fn node(&self) -> NodeRef {
         match self {
             Self::Local(attempt) => attempt.node(),
-            Self::Remote(attempt) => attempt.request.target.clone(),
+            Self::Remote(attempt) => attempt.target.clone(),
         }
     }
 
@@ -92,7 +91,7 @@ impl RunningAttempt {
     pub(crate) fn progress(&self) -> (NodeId, Progress) {
         match self {
             Self::Local(attempt) => (attempt.node().id, Progress::Sent),
-            Self::Remote(attempt) => (attempt.request.target.id, attempt.progress()),
+            Self::Remote(attempt) => (attempt.target.id, attempt.progress()),
         }
     }
 
@@ -105,25 +104,61 @@ impl RunningAttempt {
     }
 
     /// Returns the log entry of this attempt if it is cancelled now.
-    pub(crate) fn cancelled_entry(&self) -> Attempt {
+    pub(crate) fn cancelled_entry(&self, local_node: Option<&CallingNode>) -> Attempt {
         let (path, began) = match self {
             Self::Local(attempt) => (Path::Local, attempt.began),
-            Self::Remote(attempt) => (attempt.path(), attempt.began),
+            Self::Remote(attempt) => {
+                let path = local_node.map(|node| path_to(&node.mesh, &attempt.target.id));
+                (path.unwrap_or(Path::Direct), attempt.began)
+            }
         };
         let ending =
             Ending { phase: Phase::Run, outcome: Outcome::Cancelled, executed: Executed::Unknown };
         Attempt::finished(&self.node(), path, began.elapsed(), ending)
     }
 
+    /// Whether the deadline has passed. If so, a local handler can no longer extend it.
+    pub(crate) fn expire(&self, now: Instant) -> bool {
+        match self {
+            Self::Local(attempt) => attempt.control.expire(),
+            Self::Remote(_) => self.deadline() <= now,
+        }
+    }
+
+    /// Reports an attempt that is about to be dropped as lost, if its node is unresponsive.
+    pub(crate) fn report_if_unresponsive(
+        &mut self,
+        local_node: Option<&CallingNode>,
+        plan: &CallPlan,
+    ) {
+        if let (Self::Remote(attempt), Some(local_node)) = (self, local_node) {
+            attempt.report_if_unresponsive(local_node, plan);
+        }
+    }
+
+    /// Finishes the attempt if it has succeeded remotely, and returns the reply undecoded, with the
+    /// time of its arrival. Runs no code of the application.
+    #[inline]
+    pub(crate) fn take_success(&mut self, plan: &CallPlan) -> Option<(Bytes, Instant)> {
+        let Self::Remote(attempt) = self else { return None };
+        let (body, at) = attempt.take_plain_reply()?;
+        attempt.record_reply(plan, at, None);
+        Some((body, at))
+    }
+
+    /// Polls the attempt, which decodes its reply into the payload of `args`.
+    #[inline]
     pub(crate) fn poll(
         &mut self,
+        local_node: Option<&Arc<CallingNode>>,
         plan: &CallPlan,
-        payload: &mut dyn CallPayload,
+        args: &mut Arguments<'_>,
         cx: &mut Context<'_>,
     ) -> Poll<AttemptResult> {
-        match self {
-            Self::Local(attempt) => attempt.poll(plan, payload, cx),
-            Self::Remote(attempt) => attempt.poll(plan, payload, cx),
+        match (self, local_node) {
+            (Self::Local(attempt), _) => attempt.poll(plan, args.payload, cx),
+            (Self::Remote(attempt), Some(local_node)) => attempt.poll(local_node, plan, args, cx),
+            (Self::Remote(_), None) => unreachable!("only a node starts a remote attempt"),
         }
     }
 }

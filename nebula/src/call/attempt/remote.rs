@@ -1,6 +1,6 @@
-//! An attempt on a remote node.
+//! An attempt on a remote node, for unicast and multicast calls alike.
 //!
-//! `new` builds the request and sends it if possible, and `poll` awaits the response. If the node
+//! `start` builds the request and sends it if possible, and `poll` awaits the response. If the node
 //! has different types, the same attempt sends the request again in another encoding (`resend`).
 //! The final response becomes the attempt's result (`response`).
 //!
@@ -10,9 +10,9 @@
 //! The *lane* is the ordered stream that a connection's requests share. A request that still needs
 //! a connection, or that needs a stream of its own, is not on the lane.
 
+pub(crate) mod request;
 mod resend;
 mod response;
-pub(crate) mod shared;
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -21,16 +21,17 @@ use std::task::{Context, Poll, ready};
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use macula::rpc::{
-    self, DeadlineBudget, DeadlineExtension, Phase, Progress, ResponseFuture, SentFlag,
+    self, CompletionQueue, DeadlineBudget, DeadlineExtension, Phase, Progress, ResponseFuture,
+    SentFlag,
 };
 use nebula_util::discard::Discard as _;
 use tokio::time::Instant;
 use tokio_util::sync::WaitForCancellationFutureOwned;
 
+use self::request::SharedRequest;
 use super::AttemptResult;
-use super::request::RemoteRequest;
 use crate::call::encoding::NegotiatedEncoding;
-use crate::call::encoding::encoded_args::{Arguments, EncodedArgs};
+use crate::call::encoding::encoded_args::Arguments;
 use crate::call::error::attempt::Outcome as Cause;
 use crate::call::outcome::counters;
 use crate::call::outcome::failed::{FailedAttempt, FailureContext};
@@ -42,217 +43,320 @@ use crate::call::plan::tracked;
 use crate::call::reply::NodeRef;
 use crate::call::routing::health::Ticket;
 use crate::call::routing::outcome::Outcome;
-use crate::cluster::logic::snapshot::{Path, path_to};
-use crate::contract::payload::values::CallPayload;
+use crate::cluster::logic::snapshot::path_to;
 use crate::serve::failure::Failure;
 
 pub(crate) struct RemoteAttempt {
-    pub(super) request: RemoteRequest,
+    pub(super) target: NodeRef,
     pub(super) began: Instant,
-    /// How many times the request was resent in another encoding.
-    resends: u8,
-    /// The encoded arguments, if the payload's arguments may have been consumed.
-    args: Option<Box<EncodedArgs>>,
+    terms: RequestTerms,
+    response: ResponseFuture,
     /// The history of the method, if one is kept.
     history: Option<Arc<MethodHistory>>,
     /// `None` once the end of the attempt is reported, or if no router tracks the attempt.
     ticket: Option<Ticket>,
-    response_future: ResponseFuture,
+    watch: Option<Box<Watch>>,
+    /// How many times the request was resent in another encoding.
+    resends: u8,
+    /// Whether the polling task's waker is already registered, so that the next poll is a no-op.
+    is_waker_registered: bool,
+}
+
+/// The parts of a request other than the call's arguments and options.
+#[derive(Clone, Copy)]
+struct RequestTerms {
+    time_budget: DeadlineBudget,
+    /// The method's signature key on the target node, as the trait declares it.
+    key: [u8; 8],
+    encoding: NegotiatedEncoding,
+    /// Whether the call could go to another node.
+    has_alternative: bool,
+    /// Asks the target proxy for a node that has the caller's types. Set once the replies of
+    /// another node behind that proxy have proved unreadable.
+    needs_same_types: bool,
+    /// Asks the node to report the method's load and, if the method did not wait, its run time.
+    requests_run_time: bool,
+}
+
+/// What few attempts must follow besides their response.
+#[derive(Default)]
+struct Watch {
+    /// The deadline's extension, for a multicast call. A proxy's batch has no slot that tells it.
+    extension: Option<DeadlineExtension>,
+    /// Whether the request was sent, and the wait for the call's cancellation token.
+    sent: Option<SentFlag>,
+    cancellation: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
     /// Calls to an actor must arrive in order, but a request that is not on the lane could overtake
     /// earlier ones. This future delays such a request until those have arrived.
     barrier: Option<BoxFuture<'static, ()>>,
-    /// Whether the polling task's waker is already registered, so that the next poll is a no-op.
-    is_waker_registered: bool,
-    /// Resolves when the call's cancellation token fires, if the call has one.
-    cancellation: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
 }
 
 /// The options of an attempt.
 pub(crate) struct AttemptOptions<'t, 'w> {
     pub(crate) began: Instant,
-
     /// Whether the call could go to another node.
     pub(crate) has_alternative: bool,
-    /// Shares the deadline extension with other tasks.
-    pub(crate) extension: Option<DeadlineExtension>,
     /// The polling task's context, needed to send the request immediately. If `None`, the request
     /// is sent on the first poll.
     pub(crate) task: Option<&'t Context<'w>>,
 }
 
+impl RequestTerms {
+    #[inline]
+    fn new(plan: &CallPlan, key: [u8; 8]) -> Self {
+        Self {
+            time_budget: plan.time_budget,
+            key,
+            encoding: NegotiatedEncoding::initial(plan.types_key),
+            has_alternative: false,
+            needs_same_types: false,
+            requests_run_time: false,
+        }
+    }
+}
+
 impl RemoteAttempt {
+    /// Begins the attempt at the router, with the request's `response` or a placeholder.
+    #[inline(always)]
+    fn new(
+        plan: &CallPlan,
+        target: &NodeRef,
+        terms: RequestTerms,
+        began: Instant,
+        response: ResponseFuture,
+    ) -> Self {
+        record_attempt(&target.name);
+
+        // The node's load matters only to a call that could go elsewhere.
+        let may_request_load =
+            terms.has_alternative && plan.gets_load_reports() && !plan.policy.is_pinned();
+        let ticket = Ticket::remote(began, plan.counts_for_error_rate(), may_request_load);
+
+        // If the proxy fans the call out, the attempt says nothing about its provider.
+        let is_delegated = plan.via.route.as_ref().is_some_and(|route| route.fans_out());
+        let router = plan.router().filter(|_| !is_delegated);
+        Self {
+            ticket: router.map(|router| router.begin(&target.id, ticket)),
+            target: target.clone(),
+            began,
+            terms,
+            response,
+            history: plan.history.clone(),
+            watch: None,
+            resends: 0,
+            is_waker_registered: false,
+        }
+    }
+
     /// Creates the call's request, and sends it immediately if possible.
     ///
     /// # Errors
     ///
     /// Returns an error message if the arguments cannot be sent.
-    #[inline]
-    pub(crate) fn new(
+    #[inline(always)]
+    pub(super) fn start(
         local_node: &Arc<CallingNode>,
         plan: &CallPlan,
         target: &NodeRef,
         args: &mut Arguments<'_>,
         options: AttemptOptions<'_, '_>,
-    ) -> Result<Box<Self>, String> {
-        record_attempt(&target.name);
-        let AttemptOptions { began, has_alternative, extension, task } = options;
+    ) -> Result<Self, String> {
+        let AttemptOptions { began, has_alternative, task } = options;
+        let mut terms = RequestTerms::new(plan, plan.signature_key_for(local_node, &target.id));
+        terms.has_alternative = has_alternative;
 
         // The encoding that earlier calls have negotiated saves a resend.
         let history = plan.history.as_ref().filter(|_| plan.types_key.is_typed());
-        let cached_encoding = history.and_then(|history| match plan.via.provider(&target.id) {
+        let negotiated = history.and_then(|history| match plan.via.provider(&target.id) {
             Some(provider) => history.encoding_for_types(provider.types?, plan.types_key),
             None => history.encoding(&local_node.mesh, &target.id, plan.types_key),
         });
+        terms.encoding = negotiated.unwrap_or(terms.encoding);
 
-        // The node's load matters only to a call that could go elsewhere.
-        let may_request_load =
-            has_alternative && plan.gets_load_reports() && !plan.policy.is_pinned();
-        let ticket = Ticket::remote(began, plan.counts_for_error_rate(), may_request_load);
-        // If the proxy fans the call out, the attempt says nothing about its provider.
-        let is_delegated = plan.via.route.as_ref().is_some_and(|route| route.fans_out());
-        let ticket =
-            plan.router().filter(|_| !is_delegated).map(|router| router.begin(&target.id, ticket));
-        let requests_load = ticket.is_some_and(|ticket| ticket.requests_load);
+        let mut attempt = Self::new(plan, target, terms, began, ResponseFuture::default());
+        let is_sampled =
+            || history.is_some_and(|history| history.router.batcher.requests_run_time());
+        attempt.terms.requests_run_time =
+            attempt.requests_load() || (has_alternative && is_sampled());
+        if plan.cancellation.is_some() || plan.is_multicast {
+            let cancellation =
+                plan.cancellation.clone().map(|token| Box::pin(token.cancelled_owned()));
+            attempt.watch = Some(Box::new(Watch {
+                extension: plan.is_multicast.then(DeadlineExtension::default),
+                sent: cancellation.is_some().then(SentFlag::default),
+                cancellation,
+                barrier: None,
+            }));
+        }
 
-        let mut request = RemoteRequest {
-            local_node: Arc::clone(local_node),
-            target: target.clone(),
-            time_budget: plan.time_budget,
-            key: plan.signature_key_for(local_node, &target.id),
-            encoding: cached_encoding.unwrap_or(NegotiatedEncoding::initial(plan.types_key)),
-            has_alternative,
-            needs_same_types: false,
-            requests_run_time: requests_load
-                || (has_alternative
-                    && history.is_some_and(|history| history.router.batcher.requests_run_time())),
-            requests_load,
-            extension,
-            sent: plan.cancellation.is_some().then(SentFlag::default),
-        };
-
-        // The router must see the end of every attempt that has begun.
-        let release_ticket = |_: &String| {
-            if let Some((router, ticket)) = plan.router().zip(ticket) {
-                let deadline = plan.time_budget.deadline();
-                tracked::report(router, target, ticket, deadline, Outcome::Inconclusive);
-            }
-        };
-        let send_immediately = task.map(|task| (began, task.waker()));
-        let response_future =
-            request.send(plan, args, send_immediately).inspect_err(release_ticket)?;
-
-        let needs_barrier = plan.policy.is_pinned() && !response_future.is_sent();
-        Ok(Box::new(Self {
-            barrier: needs_barrier.then(|| request.barrier()),
-            request,
-            began,
-            resends: 0,
-            args: args.is_retained.then(|| Box::new(args.encoded.clone())),
-            history: plan.history.clone(),
-            ticket,
-            is_waker_registered: response_future.is_sent(),
-            response_future,
-            cancellation: plan.cancellation.clone().map(|token| Box::pin(token.cancelled_owned())),
-        }))
+        if let Err(reason) =
+            attempt.send(local_node, plan, args, task.map(|task| (began, task.waker())))
+        {
+            attempt.report_outcome(Outcome::Inconclusive);
+            return Err(reason);
+        }
+        if plan.policy.is_pinned() && !attempt.is_on_lane() {
+            attempt.watch.get_or_insert_default().barrier = Some(attempt.barrier(local_node));
+        }
+        Ok(attempt)
     }
 
+    /// Starts an attempt with the request of a multicast call. Its completion puts `index` into the
+    /// `queue`. Returns `None` if nothing was sent, because the target needs a request of its own.
+    #[inline(always)]
+    pub(crate) fn start_shared(
+        local_node: &CallingNode,
+        plan: &CallPlan,
+        target: &NodeRef,
+        request: &mut SharedRequest,
+        queue: &Arc<CompletionQueue>,
+        index: usize,
+    ) -> Option<Self> {
+        if !request.suits(local_node, plan, target) {
+            return None;
+        }
+        let response =
+            local_node.mesh.send_queued(&target.id, &mut request.template, queue, index)?;
+        Some(Self::new(plan, target, request.terms, request.began, response))
+    }
+
+    #[inline]
     pub(super) fn poll(
         &mut self,
+        local_node: &Arc<CallingNode>,
         plan: &CallPlan,
-        payload: &mut dyn CallPayload,
+        args: &mut Arguments<'_>,
+        cx: &mut Context<'_>,
+    ) -> Poll<AttemptResult> {
+        match self.take_plain_reply() {
+            Some((body, at)) => {
+                Poll::Ready(self.finish_plain(&body, at, local_node, plan, args.payload))
+            }
+            None => self.poll_response(local_node, plan, args, cx),
+        }
+    }
+
+    /// Handles every response but a plain reply, and the wait for one.
+    #[inline(never)]
+    fn poll_response(
+        &mut self,
+        local_node: &Arc<CallingNode>,
+        plan: &CallPlan,
+        args: &mut Arguments<'_>,
         cx: &mut Context<'_>,
     ) -> Poll<AttemptResult> {
         // Opening a stream needs timers.
-        let local_node = plan.streams.map(|_| Arc::clone(&self.request.local_node));
-        let _entered = local_node.as_deref().and_then(|node| enter(Some(node)));
+        let _entered = plan.streams.and_then(|_| enter(Some(local_node)));
 
         // Each iteration polls one request. Only a resend in another encoding needs a second one.
-        // A request that has just been sent with this task's waker is not polled now, because its
-        // response will wake the task.
+        // A request that has just been sent with this task's waker is woken by its response.
         while !std::mem::take(&mut self.is_waker_registered) {
-            if self.barrier.as_mut().is_some_and(|barrier| barrier.poll_unpin(cx).is_pending()) {
-                break;
+            if let Some(Watch { barrier, .. }) = self.watch.as_deref_mut() {
+                if barrier.as_mut().is_some_and(|barrier| barrier.poll_unpin(cx).is_pending()) {
+                    break;
+                }
+                *barrier = None;
             }
-            self.barrier = None;
 
-            let Poll::Ready(response) = Pin::new(&mut self.response_future).poll(cx) else {
-                break;
-            };
-            let next = match self.next_encoding(&response, plan, payload) {
-                Ok(Some(next)) => next,
-                Ok(None) => return Poll::Ready(self.finish(response, plan, payload)),
-                Err(error) => return Poll::Ready(Err(error)),
-            };
+            let Poll::Ready(response) = self.response.poll_unpin(cx) else { break };
+            match self.next_encoding(&response, local_node, plan, args.payload)? {
+                Some(next) => self.terms.encoding = next,
+                None => return Poll::Ready(self.finish(response, local_node, plan, args.payload)),
+            }
 
-            self.request.encoding = next;
-            self.request.time_budget = response.term;
-            if let Err(reason) = self.resend(plan, payload, cx) {
-                return Poll::Ready(Err(self.failed_attempt(Failure::Unencodable(reason), plan)));
+            self.terms.time_budget = response.term;
+            if let Err(reason) = self.resend(local_node, plan, args, cx) {
+                let failure = Failure::Unencodable(reason);
+                return Poll::Ready(Err(self.failed_attempt(failure, local_node, plan)));
             }
         }
 
         // There is no response yet, so only a cancellation can finish the attempt now.
-        let Some(cancelled) = &mut self.cancellation else { return Poll::Pending };
+        let Some(Watch { cancellation: Some(cancelled), sent, .. }) = self.watch.as_deref_mut()
+        else {
+            return Poll::Pending;
+        };
         ready!(cancelled.as_mut().poll(cx));
-        let may_be_sent = self.request.sent.as_ref().is_none_or(SentFlag::yet);
-        let failure = if may_be_sent {
+        let failure = if sent.as_ref().is_none_or(SentFlag::yet) {
             Failure::Cancelled(Phase::Run, rpc::Executed::Unknown)
         } else {
             Failure::Cancelled(Phase::Dial, rpc::Executed::No)
         };
-        Poll::Ready(Err(self.failed_attempt(failure, plan)))
+        Poll::Ready(Err(self.failed_attempt(failure, local_node, plan)))
     }
 
     #[inline]
     pub(super) fn progress(&self) -> Progress {
-        self.response_future.progress()
+        self.response.progress()
     }
 
     /// Whether the request is on the connection's lane, so that later requests cannot overtake it.
+    #[inline]
     pub(crate) fn is_on_lane(&self) -> bool {
-        self.response_future.is_sent()
+        self.response.is_sent()
+    }
+
+    /// Skips the first poll if it could only return `Pending`, and returns whether it did.
+    #[inline]
+    pub(crate) fn park(&mut self) -> bool {
+        let is_waiting =
+            self.is_waker_registered && self.watch.is_none() && self.progress() == Progress::Sent;
+        self.is_waker_registered &= !is_waiting;
+        is_waiting
+    }
+
+    /// Whether the response is in the request's slot, and only has to be polled.
+    pub(crate) fn has_response(&self) -> bool {
+        self.is_on_lane() && self.response.deadline().is_none()
+    }
+
+    /// Whether the router wants the load from the node's report.
+    #[inline]
+    fn requests_load(&self) -> bool {
+        self.ticket.is_some_and(|ticket| ticket.requests_load)
     }
 
     /// The time budget, with the extensions that the handler has made so far.
     pub(crate) fn time_budget(&self) -> DeadlineBudget {
-        let mut time_budget = self.request.time_budget;
-        if let Some(deadline) = self.response_future.deadline() {
-            time_budget
-                .extend(deadline.saturating_duration_since(time_budget.deadline()), self.began)
-                .discard("the handler did not extend it");
+        let mut time_budget = self.terms.time_budget;
+        let extension = self.watch.as_ref().and_then(|watch| watch.extension.as_ref());
+        let in_slot =
+            || Some(self.response.deadline()?.saturating_duration_since(time_budget.deadline()));
+        if let Some(by) = extension.map(DeadlineExtension::by).or_else(in_slot) {
+            time_budget.extend(by, self.began).discard("the handler did not extend it");
         }
         time_budget
     }
 
     /// Reports an abandoned attempt as lost if its node is unresponsive.
     #[cold]
-    pub(crate) fn report_if_unresponsive(&mut self, plan: &CallPlan) {
+    pub(super) fn report_if_unresponsive(&mut self, local_node: &CallingNode, plan: &CallPlan) {
         if self.progress() == Progress::Unresponsive {
             self.report_outcome(Outcome::Lost);
             self.record_unanswered_latency();
-            let failed = self.failed_attempt(Failure::Rpc(rpc::RpcError::Silent), plan);
+            let failed = self.failed_attempt(Failure::Rpc(rpc::RpcError::Silent), local_node, plan);
             plan.recorder().inspect(|recorder| recorder.unanswered(&failed.attempt));
         }
-    }
-
-    /// The path of the current connection to the node.
-    pub(crate) fn path(&self) -> Path {
-        path_to(&self.request.local_node.mesh, &self.request.target.id)
     }
 
     /// Builds the error of the attempt and counts it. Also invalidates the proxy's cached route, if
     /// the failure suggests that it is stale.
     #[cold]
-    fn failed_attempt(&self, failure: Failure, plan: &CallPlan) -> Box<FailedAttempt> {
+    fn failed_attempt(
+        &self,
+        failure: Failure,
+        local_node: &CallingNode,
+        plan: &CallPlan,
+    ) -> Box<FailedAttempt> {
         let context = FailureContext {
-            node: self.request.target.clone(),
-            path: self.path(),
+            node: self.target.clone(),
+            path: path_to(&local_node.mesh, &self.target.id),
             elapsed: self.began.elapsed(),
-            time_budget: self.request.time_budget,
-            key: self.request.key,
+            time_budget: self.terms.time_budget,
+            key: self.terms.key,
             waits_until_accepted: plan.waits_until_accepted(),
             // A request for samples runs no method.
-            executed: matches!(self.request.encoding, NegotiatedEncoding::Samples(_))
+            executed: matches!(self.terms.encoding, NegotiatedEncoding::Samples(_))
                 .then_some(rpc::Executed::No),
         };
         let failed = FailedAttempt::new(failure, &context);
@@ -266,38 +370,45 @@ impl RemoteAttempt {
             route.invalidate();
         }
 
-        counters::count_failed_attempt(&self.request.local_node.name, &failed.attempt.outcome);
+        counters::count_failed_attempt(&local_node.name, &failed.attempt.outcome);
         failed
     }
 
     /// Returns the ticket to the router with this outcome. Only the first report has an effect.
+    #[inline]
     fn report(&mut self, outcome: Outcome, deadline: Instant) {
         if let (Some(ticket), Some(history)) = (self.ticket.take(), &self.history) {
-            tracked::report(&history.router, &self.request.target, ticket, deadline, outcome);
+            tracked::report(&history.router, &self.target, ticket, deadline, outcome);
         }
     }
 
+    #[inline]
     fn report_outcome(&mut self, outcome: Outcome) {
-        self.report(outcome, self.request.time_budget.deadline());
+        self.report(outcome, self.terms.time_budget.deadline());
     }
 
     /// Tells the method's latency estimate how long the attempt ran without a result of the method.
     fn record_unanswered_latency(&self) {
         let Some(history) = &self.history else { return };
-        let now = self.response_future.replied().unwrap_or_else(Instant::now);
+        let now = self.response.replied().unwrap_or_else(Instant::now);
         let elapsed = now.saturating_duration_since(self.began);
-        history.latency.observe_unanswered(&self.request.target.id, elapsed);
+        history.latency.observe_unanswered(&self.target.id, elapsed);
+    }
+
+    #[cold]
+    fn report_dropped(&mut self) {
+        // The node may have extended the deadline.
+        let deadline = self.response.deadline().unwrap_or(self.terms.time_budget.deadline());
+        self.report(Outcome::Dropped, deadline);
+        self.record_unanswered_latency();
     }
 }
 
 impl Drop for RemoteAttempt {
+    #[inline]
     fn drop(&mut self) {
         if self.ticket.is_some() {
-            // The node may have extended the deadline.
-            let deadline =
-                self.response_future.deadline().unwrap_or(self.request.time_budget.deadline());
-            self.report(Outcome::Dropped, deadline);
-            self.record_unanswered_latency();
+            self.report_dropped();
         }
     }
 }

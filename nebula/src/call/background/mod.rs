@@ -2,13 +2,12 @@
 //!
 //! [`straggler_budget`] bounds the memory that stragglers hold.
 
+pub(crate) mod detached;
 pub(crate) mod straggler_budget;
 
-use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::task::Context;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
@@ -16,10 +15,10 @@ use nebula_util::log_throttle::LogThrottle;
 use nebula_util::sync::Mutex;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, timeout_at};
-use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
+use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
-use tokio_util::task::task_tracker::TaskTrackerToken;
 
+use self::detached::DetachedCalls;
 use crate::call::error::CallError;
 use crate::call::method::CalledMethod;
 
@@ -32,21 +31,11 @@ pub(crate) struct BackgroundCalls {
     /// The node's runtime, because the caller's runtime may shut down before the call finishes.
     runtime: Handle,
     tasks: TaskTracker,
+    detached: DetachedCalls,
     stopped: CancellationToken,
+    /// The state of `stopped`, which can be read without a lock.
+    has_stopped: AtomicBool,
     pub(crate) counts: Arc<CastCounters>,
-}
-
-/// Represents a background call that has no task. The node's shutdown waits for the guard's drop.
-pub(crate) struct BackgroundGuard {
-    _running: TaskTrackerToken,
-    stopped: Pin<Box<WaitForCancellationFutureOwned>>,
-}
-
-impl BackgroundGuard {
-    /// Whether the call must be cancelled. Otherwise `cx` is woken when that changes.
-    pub(crate) fn has_stopped(&mut self, cx: &mut Context<'_>) -> bool {
-        self.stopped.poll_unpin(cx).is_ready()
-    }
 }
 
 impl BackgroundCalls {
@@ -55,7 +44,9 @@ impl BackgroundCalls {
         Self {
             runtime,
             tasks: TaskTracker::new(),
+            detached: Mutex::new(Some(slab::Slab::new())),
             stopped: CancellationToken::new(),
+            has_stopped: AtomicBool::new(false),
             counts: Arc::default(),
         }
     }
@@ -75,10 +66,17 @@ impl BackgroundCalls {
         self.tasks.spawn_on(task.boxed(), &self.runtime);
     }
 
-    /// Counts a call that has no task as running.
-    pub(crate) fn track(&self) -> BackgroundGuard {
-        let stopped = Box::pin(self.stopped.clone().cancelled_owned());
-        BackgroundGuard { _running: self.tasks.token(), stopped }
+    #[inline]
+    fn has_stopped(&self) -> bool {
+        self.has_stopped.load(Relaxed)
+    }
+
+    /// Cancels all calls, including any added later.
+    fn cancel_all(&self) {
+        self.has_stopped.store(true, Relaxed);
+        self.stopped.cancel();
+        let detached = self.detached.lock().take().unwrap_or_default();
+        detached.into_iter().for_each(|(_, call)| call.wake());
     }
 
     /// Cancelled when the node has stopped waiting for its calls.
@@ -90,7 +88,7 @@ impl BackgroundCalls {
     #[cfg(feature = "testing")]
     pub(crate) fn stop(&self) {
         self.tasks.close();
-        self.stopped.cancel();
+        self.cancel_all();
     }
 
     /// Waits until no call is running.
@@ -112,7 +110,7 @@ impl BackgroundCalls {
             );
         }
 
-        self.stopped.cancel();
+        self.cancel_all();
         calls
     }
 }

@@ -132,7 +132,7 @@ async fn step<T, E>(
 ) -> Option<(Vec<Entry<T, E>>, Option<StreamedAll<'_, T, E>>)> {
     let mut all = all?;
     let next = in_runtime(all.call.local_node.clone(), async {
-        if !all.call.requests.is_empty() {
+        if !all.call.has_started {
             // This is the first step, so send all requests now. Otherwise an immediate result would
             // leave some unsent, while their timeout runs and the reader is busy with that result.
             all.call.start();

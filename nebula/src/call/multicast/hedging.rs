@@ -2,17 +2,15 @@
 //!
 //! Spares are not charged to the retry budget, because a plain quorum would call all of them.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
 use super::FanoutCall;
-use super::prepared::Request;
+use super::request::Request;
 use super::targets::Targets;
 use crate::call::candidates::Candidates;
 use crate::call::plan::HedgeDelay;
-use crate::call::plan::proxy::Launch;
 use crate::call::routing::route::Route;
 
 /// A measured hedging delay is at most this fraction of the timeout, so that the spares can reply in time.
@@ -21,7 +19,6 @@ const TIMEOUT_DIVISOR: u32 = 4;
 /// The targets of a hedged quorum that have not been called yet. At first, these are all live
 /// targets.
 pub(super) struct Spares {
-    request: Request,
     /// The indices of the uncalled targets, in the order of the routing engine.
     order: std::vec::IntoIter<usize>,
     /// The hedging delay: how long attempts may run before they count as slow.
@@ -31,8 +28,8 @@ pub(super) struct Spares {
 }
 
 impl Spares {
-    pub(super) fn new(request: Request, targets: &Targets) -> Box<Self> {
-        let Request { local_node, plan, .. } = &request;
+    pub(super) fn new(request: &Request, targets: &Targets) -> Box<Self> {
+        let Request { local_node, plan, .. } = request;
         let live = targets.nodes.iter().cloned().enumerate();
         let (mut order, nodes): (Vec<_>, Vec<_>) =
             live.filter(|(_, node)| !targets.is_absent(node)).unzip();
@@ -54,7 +51,7 @@ impl Spares {
             _ => measured.unwrap_or(Duration::MAX).min(plan.remaining() / TIMEOUT_DIVISOR),
         };
         let hedge_at = Instant::now() + delay;
-        Box::new(Self { request, order: order.into_iter(), delay, hedge_at })
+        Box::new(Self { order: order.into_iter(), delay, hedge_at })
     }
 }
 
@@ -66,11 +63,8 @@ impl FanoutCall {
         let now = Instant::now();
         let timely_attempts = if now < spares.hedge_at { self.in_flight.len() } else { 0 };
 
-        let nodes = Arc::clone(&self.targets.nodes);
         for index in spares.order.by_ref().take(needed.saturating_sub(timely_attempts)) {
-            let started =
-                spares.request.start(&self.targets, index, &nodes[index], Launch::Together);
-            self.in_flight.add(index, started);
+            self.call_target(index);
         }
 
         if timely_attempts == 0 {

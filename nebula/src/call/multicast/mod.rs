@@ -19,9 +19,9 @@ mod in_flight;
 pub(crate) mod prepared;
 pub(crate) mod quorum;
 mod record;
+mod request;
 pub(crate) mod rolling;
 mod stragglers;
-mod target_attempt;
 pub(crate) mod targets;
 mod witnesses;
 
@@ -37,8 +37,8 @@ use tokio::time::Instant;
 
 use self::hedging::Spares;
 use self::in_flight::InFlight;
-use self::prepared::Request;
 use self::record::CallRecord;
+use self::request::Requests;
 use self::targets::Targets;
 use crate::call::error::CallError;
 use crate::call::error::attempt::Outcome;
@@ -64,9 +64,7 @@ pub(crate) struct FanoutCall {
     method: CalledMethod,
     targets: Targets,
     started: Instant,
-    /// Until the call starts: one request for all targets, or one per target. An `Err` becomes the
-    /// result of the targets that it covers.
-    requests: Vec<Result<Request, CallError>>,
+    has_started: bool,
     in_flight: InFlight,
     /// Whether in-flight attempts are cancelled or run to completion once the result is decided.
     stragglers: Stragglers,
@@ -81,21 +79,21 @@ pub(crate) struct FanoutCall {
 }
 
 impl FanoutCall {
-    /// Creates a call without requests. It is boxed because it passes through several futures.
+    /// Creates a call that has sent nothing. It is boxed because it passes through several futures.
     fn new(
         method: CalledMethod,
         targets: Targets,
+        requests: Requests,
         local_node: Option<Arc<CallingNode>>,
         started: Instant,
     ) -> Box<Self> {
-        let local_id = local_node.as_ref().map(|node| node.id());
         let nodes = Arc::clone(&targets.nodes);
         Box::new(Self {
-            in_flight: InFlight::new(nodes, local_id, started, method.is_idempotent()),
+            in_flight: InFlight::new(nodes, requests, started),
             method,
             targets,
             started,
-            requests: Vec::new(),
+            has_started: false,
             stragglers: Stragglers::Finish,
             straggler_budget: None,
             local_node,

@@ -2,31 +2,25 @@
 //!
 //! `PreparedCall::new` runs the interceptors, merges the options and finds the targets, but sends
 //! nothing. Then `FanoutCall::start` calls the targets concurrently, or a rolling call calls them
-//! one by one with `start_on`.
-//!
-//! A call normally has one `Request` for all targets. A scatter, whose arguments differ per node,
-//! prepares one call per target and merges them, so it has one `Request` per target.
+//! one by one with `roll_to`. A scatter prepares one call per target, and merges them.
 
 use std::pin::pin;
 use std::sync::Arc;
 
-use macula::rpc::{DeadlineBudget, DeadlineExtension};
+use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 
-use super::FanoutCall;
 use super::hedging::Spares;
+use super::in_flight::InFlight;
 use super::record::CallRecord;
-use super::target_attempt::{NewPayload, StartedAttempt, TargetAttempt};
+use super::request::{NewPayload, Request, Requests, StartedAttempt};
 use super::targets::{Search, Targets};
-use crate::call::attempt::RunningAttempt;
-use crate::call::attempt::remote::AttemptOptions;
-use crate::call::attempt::remote::shared::SharedRequest;
-use crate::call::encoding::encoded_args::{Arguments, EncodedArgs};
+use super::{AttemptReply, FanoutCall};
+use crate::call::encoding::encoded_args::EncodedArgs;
 use crate::call::error::CallError;
 use crate::call::error::attempt_log::AttemptLog;
 use crate::call::method::CalledMethod;
 use crate::call::plan::CallPlan;
-use crate::call::plan::calling_node::CallingNode;
 use crate::call::plan::observe::{CallObservers, in_span, observe_call};
 use crate::call::plan::proxy::{Launch, ProxyRoute};
 use crate::call::plan::spec::CallSpec;
@@ -41,19 +35,6 @@ pub(crate) struct PreparedCall {
     pub(super) call: Box<FanoutCall>,
     /// The span and the interceptors, if the call is observed. A scatter has one entry per target.
     pub(super) spans: Vec<CallObservers>,
-}
-
-/// What is sent to a target.
-pub(super) struct Request {
-    pub(super) local_node: Option<Arc<CallingNode>>,
-    pub(super) plan: Arc<CallPlan>,
-    /// Keeps the deadline before that of the handler that makes the call, if there is one.
-    margin: Option<Box<DeadlineMargin>>,
-    /// The typed arguments.
-    payload: Box<dyn CallPayload>,
-    /// The encoded arguments, which later targets reuse.
-    args: EncodedArgs,
-    new_reply_payload: NewPayload,
 }
 
 impl PreparedCall {
@@ -105,19 +86,21 @@ impl PreparedCall {
                 precheck = Err(CallError::Deadline(AttemptLog::default()));
             }
 
-            let mut call = FanoutCall::new(spec.method.clone(), targets, spec.node(), plan.started);
-            call.stragglers = spec.stragglers(kind);
-            call.straggler_budget = spec.rare_options().find_map(|rare| rare.straggler_budget);
-            call.record = Some(record);
+            let started = plan.started;
             let request = precheck.map(|()| Request {
                 local_node: spec.node(),
                 plan: shared_plan,
                 margin,
-                payload,
+                payload: Some(payload),
                 args: EncodedArgs::default(),
                 new_reply_payload,
             });
-            call.requests = vec![request];
+            let requests = Requests::Same(request);
+            let mut call =
+                FanoutCall::new(spec.method.clone(), targets, requests, spec.node(), started);
+            call.stragglers = spec.stragglers(kind);
+            call.straggler_budget = spec.rare_options().find_map(|rare| rare.straggler_budget);
+            call.record = Some(record);
             call
         });
 
@@ -128,7 +111,9 @@ impl PreparedCall {
     /// Makes this error, if any, the result of every target.
     #[cfg(feature = "json")]
     pub(crate) fn with_rejection(mut self, error: Option<CallError>) -> Self {
-        self.call.requests = error.map_or(self.call.requests, |error| vec![Err(error)]);
+        if let Some(error) = error {
+            self.call.in_flight.requests = Requests::Same(Err(error));
+        }
         self
     }
 
@@ -136,7 +121,13 @@ impl PreparedCall {
     pub(crate) fn merge(parts: Vec<(NodeRef, Self)>, method: CalledMethod) -> Self {
         let targets = Targets::exactly(parts.iter().map(|(node, _)| node.clone()).collect());
         let local_node = parts.iter().find_map(|(_, part)| part.call.local_node.clone());
-        let mut call = FanoutCall::new(method, targets, local_node, Instant::now());
+        let mut call = FanoutCall::new(
+            method,
+            targets,
+            Requests::PerTarget(Vec::new()),
+            local_node,
+            Instant::now(),
+        );
         match parts.first() {
             Some((_, first)) => {
                 call.stragglers = first.call.stragglers;
@@ -150,18 +141,23 @@ impl PreparedCall {
 
         let mut merged = Self { call, spans: Vec::new() };
         let mut missing = Vec::new();
-        for (target, Self { call, spans }) in parts {
+        let mut requests = Vec::new();
+        for (target, Self { mut call, spans }) in parts {
             // A part may have found no node, or a different one: a client without a node has only
             // its own service, whatever the target.
-            if call.targets.nodes.iter().any(|found| found.id == target.id) {
-                merged.call.requests.extend(call.requests);
-            } else {
-                merged.call.requests.push(Err(CallError::NoProvider(call.why())));
-                missing.push(target.name.to_string());
+            let is_found = call.targets.nodes.iter().any(|found| found.id == target.id);
+            let taken = Requests::PerTarget(Vec::new());
+            match std::mem::replace(&mut call.in_flight.requests, taken) {
+                Requests::Same(request) if is_found => requests.push(request),
+                _ => {
+                    requests.push(Err(CallError::NoProvider(call.why())));
+                    missing.push(target.name.to_string());
+                }
             }
             merged.spans.extend(spans);
             merged.call.record = merged.call.record.or(call.record);
         }
+        merged.call.in_flight.requests = Requests::PerTarget(requests);
         merged.call.targets.coverage.set_missing(missing);
         merged
     }
@@ -169,7 +165,7 @@ impl PreparedCall {
     /// Sets [`CallSpec::spawns_local`] if the result of another target can come first.
     pub(super) fn spawn_local_handler(&mut self) {
         if self.call.targets.nodes.len() > 1 {
-            for request in self.call.requests.iter_mut().flatten() {
+            for request in self.call.in_flight.requests.iter_mut() {
                 Arc::make_mut(&mut request.plan).spawns_local = true;
             }
         }
@@ -177,147 +173,82 @@ impl PreparedCall {
 
     /// The margin of the request to the target with this index.
     pub(super) fn margin(&self, index: usize) -> Option<&DeadlineMargin> {
-        let request = self.call.requests.get(index).or(self.call.requests.last())?;
-        request.as_ref().ok()?.margin.as_deref()
+        self.call.in_flight.requests.get(index).ok()?.margin.as_deref()
     }
 
     /// The plan, if all targets share one.
     pub(super) fn plan(&self) -> Option<&Arc<CallPlan>> {
-        match &self.call.requests[..] {
-            [Ok(request)] => Some(&request.plan),
-            _ => None,
-        }
+        self.call.in_flight.requests.shared().map(|request| &request.plan)
     }
 }
 
 impl FanoutCall {
     /// Calls each target, except for the spares of a hedged call. Does nothing the second time.
     pub(super) fn start(&mut self) {
-        let is_hedged = match &mut self.requests[..] {
-            [] => return,
-            [Ok(request)] if request.plan.hedge.is_some() => true,
-            [Ok(request)] => {
-                self.in_flight.shared = request.share(&self.targets);
-                false
-            }
-            _ => false,
+        if std::mem::replace(&mut self.has_started, true) {
+            return;
+        }
+
+        let requests = &mut self.in_flight.requests;
+        let is_hedged = requests.shared().is_some_and(|request| request.plan.hedge.is_some());
+        let can_share = !is_hedged && requests.shared().is_some() && self.targets.routes.is_empty();
+        let mut shared = match requests.iter_mut().next() {
+            Some(request) if can_share => request.share(&self.targets.nodes),
+            _ => None,
         };
 
-        // A target gets a copy of the shared request if possible, and otherwise an attempt. A
-        // hedged call leaves its live targets to `call_spares`, and only fails the absent ones
-        // here.
-        for (index, node) in Arc::clone(&self.targets.nodes).iter().enumerate() {
-            let has_sent_copy = self.in_flight.send_copy(index);
-            if !has_sent_copy && (!is_hedged || self.targets.is_absent(node)) {
-                let started = self.start_on(index, node, Launch::Together);
-                self.in_flight.add(index, started);
+        // A hedged call leaves its live targets to `call_spares`, and only fails the absent ones.
+        for index in 0..self.targets.nodes.len() {
+            let is_sent =
+                shared.as_mut().is_some_and(|shared| self.in_flight.send_shared(index, shared));
+            if !is_sent && (!is_hedged || self.targets.is_absent(&self.targets.nodes[index])) {
+                self.call_target(index);
             }
         }
 
-        // Only the spares need the request again. Otherwise its payload can receive a reply.
-        let Some(Ok(request)) = std::mem::take(&mut self.requests).pop() else { return };
-        if is_hedged {
-            self.spares = Some(Spares::new(request, &self.targets));
-        } else if self.in_flight.shared.is_some() {
-            self.in_flight.spare_payload = Some(request.payload);
+        // Only the spares need the arguments again. Otherwise their payload can receive a reply.
+        let InFlight { requests, spare_payload, .. } = &mut self.in_flight;
+        match requests.shared() {
+            Some(request) if is_hedged => self.spares = Some(Spares::new(request, &self.targets)),
+            _ if shared.is_some() => {
+                *spare_payload = requests.iter_mut().find_map(|request| request.payload.take());
+            }
+            _ => requests.iter_mut().for_each(|request| request.payload = None),
         }
     }
 
-    /// Starts the attempt of the target `index` on `node`.
-    pub(super) fn start_on(
+    /// Gives a target an attempt with a request of its own.
+    pub(super) fn call_target(&mut self, index: usize) {
+        let node = self.targets.nodes[index].clone();
+        let started = self.start_on(index, &node, None, Launch::Together);
+        self.in_flight.add(index, started);
+    }
+
+    /// Starts the attempt of the target `index` of a rolling call, on `node`. A target that was
+    /// looked up again has a new `route`.
+    pub(super) fn roll_to(
         &mut self,
         index: usize,
         node: &NodeRef,
+        route: Option<Arc<dyn ProxyRoute>>,
+    ) -> Result<BoxFuture<'static, AttemptReply>, CallError> {
+        let attempt = self.start_on(index, node, route, Launch::Rolling)?;
+        Ok(self.in_flight.requests.get(index).map_err(CallError::clone)?.run(attempt))
+    }
+
+    fn start_on(
+        &mut self,
+        index: usize,
+        node: &NodeRef,
+        route: Option<Arc<dyn ProxyRoute>>,
         launch: Launch,
     ) -> StartedAttempt {
-        if self.targets.is_absent(node) {
+        if route.is_none() && self.targets.is_absent(node) {
             let problem = format!("{node} is not up, or does not accept calls to this method");
             return Err(CallError::NoProvider(self.empty_report().with_fatal_error(&problem)));
         }
 
-        // There is one request for all targets, or one per target.
-        let at = index.min(self.requests.len() - 1);
-        let request = self.requests[at].as_mut().map_err(|error| error.clone())?;
-        request.start(&self.targets, index, node, launch)
-    }
-
-    /// Like [`start_on`](Self::start_on), for a target of a rolling call that was looked up again.
-    pub(super) fn start_at(
-        &mut self,
-        index: usize,
-        node: &NodeRef,
-        route: Arc<dyn ProxyRoute>,
-    ) -> StartedAttempt {
-        let request = self.requests[0].as_mut().map_err(|error| error.clone())?;
-
-        // The new route applies only to this target, so the shared plan is restored afterwards.
-        let shared_plan = Arc::clone(&request.plan);
-        Arc::make_mut(&mut request.plan).via.route = Some(route);
-        let started = request.start(&self.targets, index, node, Launch::Rolling);
-        request.plan = shared_plan;
-        started
-    }
-}
-
-impl Request {
-    /// Builds the request of which the targets get copies. Returns `None` if each target needs a
-    /// request of its own.
-    fn share(&mut self, targets: &Targets) -> Option<(SharedRequest, NewPayload)> {
-        let local_node = self.local_node.as_ref().filter(|_| targets.routes.is_empty())?;
-        let payload = &mut *self.payload;
-        let mut args = Arguments { payload, encoded: &mut self.args, is_retained: true };
-        let shared = SharedRequest::new(local_node, &self.plan, &targets.nodes, &mut args)?;
-        Some((shared, self.new_reply_payload))
-    }
-
-    /// Creates the attempt of the target `index` on `node`.
-    pub(super) fn start(
-        &mut self,
-        targets: &Targets,
-        index: usize,
-        node: &NodeRef,
-        launch: Launch,
-    ) -> StartedAttempt {
-        let Self { local_node, plan, margin, payload, args, new_reply_payload } = self;
-        let began = Instant::now();
-        if let Some(route) = &plan.via.route {
-            route.check(plan, node, launch)?;
-        }
-
-        // The plan is copied only for a target that has its own route or timeout.
-        let mut plan = Arc::clone(plan);
-        if let Some(route) = targets.routes.get(index) {
-            Arc::make_mut(&mut plan).via.route = Some(Arc::clone(route));
-        }
-        if launch == Launch::Rolling {
-            let CallPlan { time_budget, started, .. } = Arc::make_mut(&mut plan);
-            let deadline = began + time_budget.deadline().saturating_duration_since(*started);
-            let full = DeadlineBudget::new(deadline, time_budget.room(), time_budget.extensions());
-            *time_budget = margin.as_ref().map_or(full, |margin| margin.apply(full));
-            *started = began;
-        }
-
-        if began >= plan.time_budget.deadline() {
-            return Err(CallError::Deadline(AttemptLog::default()));
-        }
-        if plan.cancellation.as_ref().is_some_and(|token| token.is_cancelled()) {
-            return Err(CallError::Cancelled(AttemptLog::default()));
-        }
-
-        let extension = DeadlineExtension::default();
-        // An unresponsive node remains a target, so the call does not fail over.
-        let options = AttemptOptions {
-            began,
-
-            has_alternative: false,
-            extension: Some(extension.clone()),
-            task: None,
-        };
-        let mut args = Arguments { payload: &mut **payload, encoded: args, is_retained: true };
-        let attempt = RunningAttempt::start(local_node.as_ref(), &plan, node, &mut args, options)
-            .map_err(|reason| {
-            CallError::Protocol(plan.unsent_log(local_node.as_deref(), reason))
-        })?;
-        Ok(TargetAttempt::new(attempt, extension, plan, args.encoded, new_reply_payload()))
+        let request = self.in_flight.requests.get_mut(index).map_err(|error| error.clone())?;
+        request.start(node, route.or_else(|| self.targets.routes.get(index).cloned()), launch)
     }
 }

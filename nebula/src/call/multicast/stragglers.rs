@@ -3,12 +3,8 @@
 //! Guarantee: each has exactly one late result, even if it is cancelled or its node stops.
 //!
 //! `finish_stragglers` moves the call into a `DecidedCall`. Dropping that cancels the stragglers.
-//! If they are to finish instead, it runs in up to two stages:
-//!
-//! 1. Without a task, as `Unattended`. The connection that receives a successful reply wakes it,
-//!    and it stores the reply undecoded.
-//! 2. As a background task, once anything else happens. That may need decoding, and no code of the
-//!    application may run in a connection's task.
+//! If they are to finish instead, it is [detached](crate::call::background::detached), and stores
+//! successful replies undecoded.
 
 // Stragglers keep running after the caller has its result, because a cancelled write would leave a
 // replica stale, and a write should be idempotent too. Only `first` cancels those of an idempotent
@@ -16,13 +12,12 @@
 
 use std::pin::Pin;
 use std::sync::{Arc, Weak};
-use std::task::{Context, Poll, Wake, Waker, ready};
+use std::task::{Context, Poll, ready};
 
 use futures_util::FutureExt as _;
-use nebula_util::sync::Mutex;
 
 use super::FanoutCall;
-use crate::call::background::BackgroundGuard;
+use crate::call::background::detached::{Detachable, detach};
 use crate::call::background::straggler_budget::{DEFAULT_STRAGGLER_BUDGET, StragglerPermit};
 use crate::call::error::attempt::Outcome;
 use crate::call::plan::calling_node::spawn;
@@ -39,10 +34,6 @@ struct DecidedCall {
     /// Each straggler's share of the node's memory budget, by the index of the target.
     permits: Vec<Option<StragglerPermit>>,
 }
-
-/// A decided call without a task. It is the waker of its own completion queue, and that waker keeps
-/// it alive. The `Option` is taken when the call finishes or moves to a task.
-struct Unattended(Mutex<Option<(DecidedCall, BackgroundGuard)>>);
 
 /// Whether the caller can still read the results of a decided call's stragglers.
 #[derive(Clone, Copy, Eq, PartialEq)]
@@ -62,9 +53,10 @@ impl FanoutCall {
         let late =
             (results == StragglerResults::Keep && count > 0).then(|| LateResults::new(count));
 
-        // Free these now, because both hold arguments that the straggler budget does not count.
+        // Free these now, because they hold arguments that the straggler budget does not count.
         self.spares = None;
         self.in_flight.spare_payload = None;
+        self.in_flight.requests.iter_mut().for_each(|request| request.payload = None);
         let weak = late.as_ref().map(Arc::downgrade).unwrap_or_default();
         let decided = DecidedCall { call: self, late: weak, permits: Vec::new() };
         // Unless it is detached, `decided` is dropped, which cancels the stragglers.
@@ -79,8 +71,7 @@ impl DecidedCall {
     /// Charges the stragglers to the budget, and lets them finish in the background.
     fn detach(mut self) {
         let FanoutCall { in_flight, straggler_budget, local_node, .. } = &mut *self.call;
-        let Some(local_node) = local_node else { return spawn(self.boxed()) };
-        let guard = local_node.background.track();
+        let Some(local_node) = local_node.take() else { return spawn(self.boxed()) };
 
         let limit = straggler_budget.unwrap_or(DEFAULT_STRAGGLER_BUDGET);
         self.permits = Vec::from_iter((0..in_flight.nodes.len()).map(|index| {
@@ -92,9 +83,7 @@ impl DecidedCall {
             permit
         }));
         self.report();
-
-        // The first wake polls the queue, which registers the waker.
-        Arc::new(Unattended(Mutex::new(Some((self, guard))))).wake();
+        detach(self, local_node);
     }
 
     /// Moves the finished results to the caller's queue, if it still exists, and releases their
@@ -110,9 +99,14 @@ impl DecidedCall {
             }
         }
     }
+}
 
-    /// Accounts for replies without decoding them. Resolves when none is left, or a task is needed.
-    fn poll_successes(&mut self, cx: &Context<'_>) -> Poll<()> {
+impl Detachable for DecidedCall {
+    fn is_finished(&self) -> bool {
+        self.call.in_flight.len() == 0
+    }
+
+    fn poll_in_place(&mut self, cx: &Context<'_>) -> Poll<()> {
         let in_flight = &mut self.call.in_flight;
         while let Some((index, reply)) = ready!(in_flight.poll_encoded_success(cx)) {
             self.permits[index] = None;
@@ -121,26 +115,6 @@ impl DecidedCall {
             }
         }
         Poll::Ready(())
-    }
-}
-
-impl Wake for Unattended {
-    // A success wakes it from the connection's reader, which then holds no lock.
-    fn wake(self: Arc<Self>) {
-        let waker = Waker::from(Arc::clone(&self));
-        let mut cx = Context::from_waker(&waker);
-        // Poll the call, and take it out if it cannot continue without a task or has finished.
-        let finished = self.0.lock().take_if(|(call, guard)| {
-            guard.has_stopped(&mut cx) || call.poll_successes(&cx).is_ready()
-        });
-
-        // If the node has stopped, the task cancels the rest.
-        if let Some((mut decided, _guard)) = finished
-            && decided.call.in_flight.len() > 0
-            && let Some(local_node) = decided.call.local_node.take()
-        {
-            local_node.background.run(decided);
-        }
     }
 }
 

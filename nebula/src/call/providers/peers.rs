@@ -130,11 +130,6 @@ impl Racer {
         cx: &mut Context<'_>,
     ) -> Poll<Step> {
         let in_flight = attempts.in_flight;
-        if in_flight == InFlight::Duplicated && self.race.cancels_rival(route, providers, deadline)
-        {
-            return Poll::Ready(Step::CancelRival);
-        }
-
         loop {
             let step = self.race.step(route, providers, attempts);
             let state = self.race.state();

@@ -12,8 +12,7 @@
 //! Limits: a call has at most two attempts in flight, and each added one is charged to the retry
 //! budget. A stalled attempt counts towards the limit on [crashed nodes](super::failover) until it
 //! recovers, because the call itself may be what freezes its nodes. A hedge that is stalled too
-//! gives way to a rival. A long call [cancels one rival](Race::cancels_rival) when its first attempt
-//! recovers.
+//! gives way to a rival.
 
 use std::time::Duration;
 
@@ -28,22 +27,14 @@ use super::route::Route;
 
 /// The backoff between two searches for a candidate that answers.
 const SEARCH_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_millis(500));
-/// A rival is cancelled only if the call has this much time left, because a duplicate that ends soon
-/// anyway holds little capacity. A call with the default timeout never has that much after a stall.
-const MIN_TIME_LEFT: Duration = Duration::from_secs(5);
-/// The call must also have this many times the rival's running time left.
-const MIN_TIME_LEFT_FACTOR: u32 = 4;
-
 /// The attempts in flight, as far as they affect the next one.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum InFlight {
     None,
     /// The newest attempt has sent nothing.
     Unsent,
-    /// The newest attempt may be running, and any older one is unresponsive.
+    /// An attempt may be running.
     Running,
-    /// The older of two attempts may be running.
-    Duplicated,
     /// All attempts are unresponsive: the oldest on the way to this node, or `is_beyond` it.
     Stalled {
         node: NodeId,
@@ -64,12 +55,11 @@ impl InFlight {
     /// Summarizes the attempts, oldest first.
     #[inline]
     pub(crate) fn new(mut attempts: impl Iterator<Item = (NodeId, Progress)>) -> Self {
-        use Progress::{Sent, StalledBeyond, Unresponsive, Unsent};
+        use Progress::{StalledBeyond, Unresponsive, Unsent};
 
         let Some((node, first)) = attempts.next() else { return Self::None };
         match (first, attempts.next().map(|(_, progress)| progress)) {
             (Unsent, None) | (_, Some(Unsent)) => Self::Unsent,
-            (Sent, Some(_)) => Self::Duplicated,
             (
                 Unresponsive | StalledBeyond,
                 second @ (None | Some(Unresponsive | StalledBeyond)),
@@ -83,7 +73,7 @@ impl InFlight {
 
     /// Whether an attempt is expected to reply.
     pub(crate) fn is_healthy(self) -> bool {
-        matches!(self, Self::Unsent | Self::Running | Self::Duplicated)
+        matches!(self, Self::Unsent | Self::Running)
     }
 
     /// Whether a new lookup has a responsive node that was not `known`, or another path to the node of
@@ -146,8 +136,6 @@ pub(crate) enum Step {
     Start { index: Option<usize>, replaces: bool },
     /// Look up the candidates, and report to [`Race::on_refreshed`].
     Refresh { is_new_round: bool },
-    /// Drop the newest attempt, because the older one has recovered.
-    CancelRival,
 }
 
 /// The state of one call's attempts.
@@ -160,9 +148,6 @@ pub(crate) struct Race {
     is_charged: bool,
     /// The limit that has denied the last of those searches the rival that it had found.
     denial: Option<RetryLimit>,
-    /// When the last rival was granted.
-    rival_began: Option<Instant>,
-    has_cancelled_rival: bool,
     /// Whether a node that has failed the call may accept it later.
     has_transient_failure: bool,
     /// Whether the last step has started an attempt, which is then that of the route's current
@@ -275,37 +260,6 @@ impl Race {
         }
     }
 
-    /// Whether to cancel the newer of [two attempts](InFlight::Duplicated). The request of the
-    /// older one may have arrived only now, so a rival with a head start that the call may need stays.
-    ///
-    /// A call cancels at most one rival. Otherwise a node that stalls repeatedly would discard the
-    /// progress of each rival, while it makes little itself.
-    #[cold]
-    pub(crate) fn cancels_rival(
-        &mut self,
-        route: &mut Route,
-        providers: &impl Providers,
-        deadline: Instant,
-    ) -> bool {
-        let Some(began) = self.rival_began.take() else { return false };
-        if self.has_cancelled_rival || route.failover.is_hedged() {
-            return false;
-        }
-
-        let now = providers.now();
-        let min_time_left = MIN_TIME_LEFT.max((now - began) * MIN_TIME_LEFT_FACTOR);
-        if deadline.saturating_duration_since(now) < min_time_left {
-            return false;
-        }
-
-        // The next stall may need the same candidate, for which the retry budget has been charged.
-        route.return_current();
-        self.is_charged = true;
-        self.has_cancelled_rival = true;
-        self.state = State::Running;
-        true
-    }
-
     /// An actor has one node, and the candidates of a proxy share the lane to that proxy.
     #[cold]
     fn on_blocked(&mut self, route: &mut Route, providers: &impl Providers) {
@@ -394,7 +348,6 @@ impl Race {
             return self.search_later(Some(limit));
         }
 
-        self.rival_began = Some(providers.now());
         // At most two attempts are in flight, so the stalled second one gives way.
         if matches!(in_flight, InFlight::Stalled { has_second: true, .. }) {
             route.failover.write_off_attempt();

@@ -212,14 +212,9 @@ impl Route {
         &untried[..=count_alternatives(next, rest)]
     }
 
-    /// Makes the current candidate untried again.
-    pub(super) fn return_current(&mut self) {
-        self.taken = self.taken.saturating_sub(1);
-    }
-
     /// Puts back the current candidate, to which nothing was sent, and makes `index` the next.
     pub(super) fn switch_to(&mut self, index: usize) {
-        self.return_current();
+        self.taken = self.taken.saturating_sub(1);
         self.demote(|candidate| candidate.index != index);
     }
 

@@ -295,13 +295,10 @@ impl CallDriver {
 
                         match self.start_attempt(index, payload, cx) {
                             Err(reason) if self.running.is_none() => Some(self.not_started(reason)),
+                            Ok(()) if self.awaits_only_reply() => return Poll::Pending,
                             // An attempt that cannot start does not abort the one in flight.
                             _ => None,
                         }
-                    }
-                    Step::CancelRival => {
-                        self.drop_newest_attempt();
-                        None
                     }
                     Step::Refresh { is_new_round } => ready!(self.poll_refresh(is_new_round, cx)),
                 },
@@ -310,6 +307,18 @@ impl CallDriver {
                 return Poll::Ready(next);
             }
         }
+    }
+
+    /// Whether the attempt that has just started is the call's only one, and nothing but its
+    /// connection can move the call on. The call then needs no further step before its reply.
+    #[inline]
+    fn awaits_only_reply(&mut self) -> bool {
+        let is_usual = self.hedged.is_none()
+            && self.plan.hedge.is_none()
+            && !self.plan.policy.is_pinned()
+            && self.racer.race().state() == State::Running;
+        let Some(RunningAttempt::Remote(attempt)) = &mut self.running else { return false };
+        is_usual && attempt.park()
     }
 
     /// Cancels the newest attempt, and logs it unless it has sent nothing.
@@ -321,17 +330,17 @@ impl CallDriver {
         let Some(mut attempt) = newest.filter(is_sent) else { return };
 
         // The method may have run there.
-        self.log.push(attempt.cancelled_entry());
-        if let RunningAttempt::Remote(attempt) = &mut attempt {
-            attempt.report_if_unresponsive(&self.plan);
-        }
+        let local_node = self.local_node.as_deref();
+        self.log.push(attempt.cancelled_entry(local_node));
+        attempt.report_if_unresponsive(local_node, &self.plan);
     }
 
     fn succeed(&mut self, payload: &mut dyn CallPayload) -> NextStep {
         // If the slower of two attempts stayed in `running`, `Drop` would record the call as
         // cancelled.
-        if let Some(RunningAttempt::Remote(mut loser)) = self.running.take() {
-            loser.report_if_unresponsive(&self.plan);
+        if let Some(loser) = &mut self.running {
+            loser.report_if_unresponsive(self.local_node.as_deref(), &self.plan);
+            self.running = None;
         }
 
         // A call that has succeeded gets back what its retries took from the retry budget.
@@ -350,13 +359,7 @@ impl CallDriver {
     /// Resolves when the race needs an attempt or new candidates.
     #[inline]
     fn poll_race(&mut self, payload: &mut dyn CallPayload, cx: &mut Context<'_>) -> Poll<Step> {
-        let in_flight = match self.in_flight() {
-            // The rival may be the attempt that reads the caller's stream, so it is no duplicate.
-            InFlight::Duplicated if is_input_taken(payload) => InFlight::Running,
-            // A `pick_with_failover` closure is never offered the rival's node again.
-            InFlight::Duplicated if self.repick.is_some() => InFlight::Running,
-            in_flight => in_flight,
-        };
+        let in_flight = self.in_flight();
         let may_hedge = in_flight.is_healthy() && self.hedged.is_none();
         if may_hedge && self.racer.poll_hedge(&self.route, cx) {
             self.schedule_hedge();
@@ -448,9 +451,12 @@ impl CallDriver {
         payload: &mut dyn CallPayload,
         cx: &mut Context<'_>,
     ) -> Option<Result<(), Box<FailedAttempt>>> {
-        let Self { local_node, running, hedged, plan, candidates, repick, log, route, .. } = self;
+        let Self {
+            local_node, running, hedged, plan, candidates, repick, log, route, args, ..
+        } = self;
         let mut poll = |attempt: &mut RunningAttempt| {
-            let headers = match attempt.poll(plan, payload, cx) {
+            let mut args = Arguments { payload, encoded: args, is_retained: false };
+            let headers = match attempt.poll(local_node.as_ref(), plan, &mut args, cx) {
                 Poll::Pending => return None,
                 Poll::Ready(Err(error)) => return Some(Err(error)),
                 Poll::Ready(Ok(headers)) => headers,
@@ -468,7 +474,7 @@ impl CallDriver {
                 )
                 && predicate.discard_if_declined(payload)
             {
-                let entry = attempt.cancelled_entry();
+                let entry = attempt.cancelled_entry(local_node.as_deref());
                 return Some(Err(FailedAttempt::declined(entry, plan.time_budget)));
             }
 
@@ -479,7 +485,10 @@ impl CallDriver {
         };
 
         if let Some(result) = running.as_mut().and_then(&mut poll) {
-            *running = hedged.take().map(|attempt| *attempt);
+            *running = None;
+            if let Some(hedge) = hedged.take() {
+                *running = Some(*hedge);
+            }
             return Some(result);
         }
 
@@ -526,7 +535,6 @@ impl CallDriver {
         let options = AttemptOptions {
             began,
             has_alternative: has_choice && !route.failover.has_lost_node(),
-            extension: None,
             task: Some(task),
         };
         let attempt = RunningAttempt::start(Some(local_node), plan, node, &mut args, options)

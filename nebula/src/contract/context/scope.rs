@@ -116,6 +116,7 @@ impl OuterCall {
 ///
 /// While the scope is entered, its state is in the thread-local cell, and this field holds the
 /// cell's previous content instead.
+#[derive(Default)]
 pub(crate) struct HandlerScope(Option<CurrentCall>);
 
 impl HandlerScope {

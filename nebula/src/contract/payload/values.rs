@@ -59,10 +59,6 @@ pub(crate) trait CallPayload: Any + Send {
     fn types_key(&self) -> TypesKey;
     /// Whether the reply is an application error.
     fn is_error(&mut self) -> bool;
-    /// Whether an encoded reply starts with `Ok` or `Err`.
-    fn returns_result(&self) -> bool {
-        true
-    }
     /// Returns the typed values, or `None` if the values are JSON.
     fn values(&mut self) -> Option<&mut dyn TypedPayload>;
     /// Returns the method's input stream, if it has one.
@@ -111,6 +107,9 @@ pub(crate) trait TypedPayload: CallPayload {
     fn set_reply_from_any(&mut self, value: &mut dyn Any);
     /// Creates an empty container for the values of the same method.
     fn empty(&self) -> Box<dyn TypedPayload>;
+
+    /// Drops the values, so that the container can serve another call.
+    fn clear(&mut self);
     /// Swaps all values with those of another call of the same method.
     fn swap(&mut self, other: &mut dyn Any);
 }
@@ -134,12 +133,17 @@ impl<M: Method> CallValues<M> {
 
     /// Creates a container without values, into which a server decodes the arguments.
     pub(crate) fn boxed() -> Box<dyn TypedPayload> {
-        Box::new(Self {
+        Box::new(Self::without_values())
+    }
+
+    #[inline]
+    fn without_values() -> Self {
+        Self {
             args: None,
             input: Default::default(),
             reply: None,
             is_deeply_nested: Cell::new(false),
-        })
+        }
     }
 
     #[inline]
@@ -209,10 +213,6 @@ impl<M: Method> CallPayload for CallValues<M> {
             Some(reply) => M::Shape::value(reply).is_none(),
             None => false,
         }
-    }
-
-    fn returns_result(&self) -> bool {
-        M::Shape::IS_RESULT
     }
 
     fn values(&mut self) -> Option<&mut dyn TypedPayload> {
@@ -354,6 +354,10 @@ impl<M: Method> TypedPayload for CallValues<M> {
 
     fn empty(&self) -> Box<dyn TypedPayload> {
         Self::boxed()
+    }
+
+    fn clear(&mut self) {
+        *self = Self::without_values();
     }
 
     fn swap(&mut self, other: &mut dyn Any) {

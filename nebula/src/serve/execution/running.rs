@@ -29,6 +29,7 @@ use crate::contract::payload::codec::CallCodec;
 use crate::contract::payload::dropped_fields::DroppedFieldLog;
 use crate::contract::payload::streams::output::HandlerOutput;
 use crate::contract::payload::values::TypedPayload;
+use crate::observe::meter::WorkMeter;
 use crate::observe::report::WorkKind;
 use crate::observe::running::Unit;
 use crate::serve::admission::sequencer::Ticket;
@@ -174,6 +175,7 @@ fn unfinished(
         span: None,
         is_waker_registered: is_local,
         tracked,
+        is_untracked: false,
     };
 
     let failure = match polled {
@@ -192,14 +194,30 @@ fn unfinished(
 }
 
 /// Decodes the arguments of a call of this method.
-#[inline]
 pub(crate) fn decode(
     served: &ServedService,
     method_index: u16,
     codec: CallCodec,
     args: &Bytes,
 ) -> Result<Box<dyn TypedPayload>, Box<Failure>> {
-    let mut values = served.dispatch().empty_values(method_index)?;
+    let mut values = None;
+    decode_into(&mut values, served, method_index, codec, args)?;
+    values.ok_or_else(|| RpcError::UnknownMethod.into())
+}
+
+/// Like [`decode`], but reuses the `values` of an earlier call if there are any.
+#[inline]
+pub(crate) fn decode_into<'v>(
+    values: &'v mut Option<Box<dyn TypedPayload>>,
+    served: &ServedService,
+    method_index: u16,
+    codec: CallCodec,
+    args: &Bytes,
+) -> Result<&'v mut dyn TypedPayload, Box<Failure>> {
+    let values = match values {
+        Some(values) => &mut **values,
+        None => &mut **values.insert(served.dispatch().empty_values(method_index)?),
+    };
     let mut read = || codec.read_args(args, &mut *values);
     // Only the named encoding can contain fields that this node's types lack, which are logged.
     let decoded = if codec == CallCodec::Cbor {
@@ -217,7 +235,9 @@ pub(crate) fn decode(
     Ok(values)
 }
 
-/// A call with all the state that it needs to run. Dropping it before completion cancels it.
+/// A call with all the state that it needs to run. Dropping it before completion cancels it. The
+/// default has no call.
+#[derive(Default)]
 pub(crate) struct RunningCall {
     /// The data for the first poll. `None` afterwards.
     start: Option<Box<UnstartedCall>>,
@@ -229,6 +249,8 @@ pub(crate) struct RunningCall {
     is_waker_registered: bool,
     /// The call's entry in the work statistics. `None` once the call has finished.
     tracked: Option<TrackedCall>,
+    /// Whether the call has not been entered there, and may never need to be.
+    is_untracked: bool,
 }
 
 struct UnstartedCall {
@@ -242,8 +264,6 @@ struct UnstartedCall {
 }
 
 impl UnstartedCall {
-    /// Runs the `before` hooks of the service, and starts the handler unless a plugin has
-    /// short-circuited the call.
     fn begin(
         self,
         execution: &mut Option<HandlerExecution>,
@@ -256,15 +276,27 @@ impl UnstartedCall {
             return Err(Failure::refused(Refusal::Expired, executed));
         }
 
-        if !served.chain().has_no_call_hooks() {
-            let payload = CallPayload { values, is_local: local };
-            return begin_with_plugins(execution, &served, method_index, cx, payload);
-        }
-
-        let handler = served.dispatch().start_handler(method_index, cx, values)?;
-        *execution = Some(HandlerExecution::Handler(handler));
-        Ok(())
+        begin(execution, &served, method_index, cx, CallPayload { values, is_local: local })
     }
+}
+
+/// Runs the `before` hooks of the service, and starts the handler unless a plugin has
+/// short-circuited the call.
+#[inline(always)]
+fn begin(
+    execution: &mut Option<HandlerExecution>,
+    served: &Arc<ServedService>,
+    method_index: u16,
+    cx: Context,
+    payload: CallPayload<'_>,
+) -> Result<(), Box<Failure>> {
+    if !served.chain().has_no_call_hooks() {
+        return begin_with_plugins(execution, served, method_index, cx, payload);
+    }
+
+    let handler = served.dispatch().start_handler(method_index, cx, payload.values)?;
+    *execution = Some(HandlerExecution::Handler(handler));
+    Ok(())
 }
 
 impl RunningCall {
@@ -309,7 +341,79 @@ impl RunningCall {
 
         let ticket = served.ticket(&cx);
         let start = Some(Box::new(UnstartedCall { served, method_index, cx, local, ticket }));
-        Self { start, execution: None, scope, span, is_waker_registered: false, tracked }
+        Self {
+            start,
+            execution: None,
+            scope,
+            span,
+            is_waker_registered: false,
+            tracked,
+            is_untracked: false,
+        }
+    }
+
+    /// Starts the next call of a remote caller in place of none, and polls it once. The work
+    /// statistics learn of it only through [`track`](Self::track) or
+    /// [`record_untracked`](Self::record_untracked).
+    #[inline(always)]
+    pub(crate) fn start_untracked(
+        &mut self,
+        served: &Arc<ServedService>,
+        method_index: u16,
+        cx: Context,
+        values: &mut dyn TypedPayload,
+        task: &mut TaskContext<'_>,
+    ) -> Poll<Result<Headers, Box<Failure>>> {
+        let Self { execution, scope, is_untracked, .. } = self;
+        *is_untracked = true;
+        *scope = cx.scope();
+        scope.set_service(served.info());
+
+        let polled = scope.enter(|| {
+            begin(execution, served, method_index, cx, CallPayload { values, is_local: false })?;
+            poll_execution(execution, values, task)
+        });
+        self.conclude(polled, values)
+    }
+
+    /// Enters a remote call into the work statistics, unless it is there already.
+    pub(crate) fn track(&mut self, meter: &Arc<WorkMeter>) {
+        if std::mem::take(&mut self.is_untracked) {
+            let started = self.scope.existing_control().and_then(CallControl::started_at);
+            let mut unit = Unit::new(started.unwrap_or_else(Instant::now), self.scope.headers());
+            unit.set_control(meter.kind(), &self.scope);
+            let is_local = false;
+            self.tracked = Some(TrackedCall::new(Arc::clone(meter), unit, is_local));
+        }
+    }
+
+    /// Records the `failure` or the method error of a call that has finished untracked.
+    #[cold]
+    pub(crate) fn record_untracked(
+        &mut self,
+        meter: &Arc<WorkMeter>,
+        failure: Option<&Failure>,
+        values: &mut dyn TypedPayload,
+    ) {
+        self.track(meter);
+        if let Some(tracked) = self.tracked.take() {
+            tracked.finish(failure, values, &self.scope);
+        }
+    }
+
+    /// Drops what is left of a finished call.
+    #[inline]
+    pub(crate) fn clear(&mut self) {
+        if self.execution.is_some() || self.span.is_some() {
+            *self = Self::default();
+        }
+        self.scope = HandlerScope::default();
+        self.is_untracked = false;
+    }
+
+    #[inline]
+    pub(crate) fn existing_control(&self) -> Option<&CallControl> {
+        self.scope.existing_control()
     }
 
     /// The wire id of the method. `None` after the first poll.
@@ -351,7 +455,7 @@ impl RunningCall {
         values: &mut dyn TypedPayload,
         task: &mut TaskContext<'_>,
     ) -> Poll<Result<Headers, Box<Failure>>> {
-        let Self { start, execution, scope, tracked, .. } = self;
+        let Self { start, execution, scope, .. } = self;
 
         // A keyed call starts only after the earlier calls to its actor, and holds its ticket until
         // the end of this poll.
@@ -369,7 +473,19 @@ impl RunningCall {
             }
             poll_execution(execution, values, task)
         };
-        let result = match scope.enter(poll) {
+        let polled = scope.enter(poll);
+        self.conclude(polled, values)
+    }
+
+    /// Records the end of the call, if this poll has ended it. The outer error is a panic.
+    #[inline(always)]
+    fn conclude(
+        &mut self,
+        polled: thread::Result<Poll<Result<(), Box<Failure>>>>,
+        values: &mut dyn TypedPayload,
+    ) -> Poll<Result<Headers, Box<Failure>>> {
+        let Self { execution, scope, tracked, .. } = self;
+        let result = match polled {
             Ok(polled) => ready!(polled),
             Err(panic) => Err(Failure::panicked(panic)),
         };

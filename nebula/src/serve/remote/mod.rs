@@ -1,6 +1,6 @@
 //! Serves calls that arrive from other nodes.
 //!
-//! `exported.rs` is the handler that the mesh calls. `call.rs` decodes the arguments and encodes the
+//! `exported.rs` describes the service to the mesh. `call.rs` decodes the arguments and encodes the
 //! reply, and `stream_handler.rs` sends the items of a streaming reply.
 
 mod call;

@@ -18,11 +18,11 @@ use macula::rpc::{Response, RpcError};
 use tokio::time::Instant;
 
 use super::RemoteAttempt;
-use crate::call::attempt::request::RemoteRequest;
 use crate::call::encoding::encoded_args::Arguments;
 use crate::call::encoding::{NegotiatedEncoding, check_replies};
 use crate::call::outcome::failed::FailedAttempt;
 use crate::call::plan::CallPlan;
+use crate::call::plan::calling_node::CallingNode;
 use crate::call::routing::outcome::Outcome;
 use crate::contract::payload::values::CallPayload;
 use crate::serve::failure::Failure;
@@ -41,13 +41,14 @@ impl RemoteAttempt {
     pub(super) fn next_encoding(
         &mut self,
         response: &Response,
+        local_node: &CallingNode,
         plan: &CallPlan,
         payload: &mut dyn CallPayload,
     ) -> Result<Option<NegotiatedEncoding>, Box<FailedAttempt>> {
         let is_forwarded = plan.via.is_forwarded();
-        match (&response.result, self.request.encoding) {
+        match (&response.result, self.terms.encoding) {
             (Ok(samples), NegotiatedEncoding::Samples(theirs)) => {
-                self.encoding_after_samples(samples, theirs, plan, payload).map(Some)
+                self.encoding_after_samples(samples, theirs, local_node, plan, payload).map(Some)
             }
             // The nodes behind the proxy have changed their types since they sent samples.
             (
@@ -78,6 +79,7 @@ impl RemoteAttempt {
         &mut self,
         samples: &Bytes,
         theirs: [u8; 8],
+        local_node: &CallingNode,
         plan: &CallPlan,
         payload: &mut dyn CallPayload,
     ) -> Result<NegotiatedEncoding, Box<FailedAttempt>> {
@@ -91,44 +93,43 @@ impl RemoteAttempt {
         // This node cannot decode the replies of that node.
         if !plan.via.is_forwarded() {
             // The next call requests samples first.
-            self.cache_encoding(plan);
-        } else if !self.request.needs_same_types {
+            self.cache_encoding(local_node, plan);
+        } else if !self.terms.needs_same_types {
             // Another node behind the proxy may have the caller's types.
-            self.request.needs_same_types = true;
+            self.terms.needs_same_types = true;
             return Ok(NegotiatedEncoding::initial(plan.types_key));
         }
 
         self.report_outcome(Outcome::Inconclusive);
-        Err(self.failed_attempt(Failure::IncompatibleReplies { theirs, why }, plan))
+        Err(self.failed_attempt(Failure::IncompatibleReplies { theirs, why }, local_node, plan))
     }
 
     /// Resends the call in another encoding. Nothing has run on the node yet.
     #[cold]
     pub(super) fn resend(
         &mut self,
+        local_node: &CallingNode,
         plan: &CallPlan,
-        payload: &mut dyn CallPayload,
+        args: &mut Arguments<'_>,
         cx: &Context<'_>,
     ) -> Result<(), String> {
         self.resends += 1;
-        if !matches!(self.request.encoding, NegotiatedEncoding::Samples(_)) {
-            self.cache_encoding(plan);
+        if !matches!(self.terms.encoding, NegotiatedEncoding::Samples(_)) {
+            self.cache_encoding(local_node, plan);
         }
 
-        let encoded = self.args.get_or_insert_default();
-        let mut args = Arguments { payload, encoded, is_retained: false };
-        let time_and_waker = (Instant::now(), cx.waker());
-
-        self.response_future = self.request.send(plan, &mut args, Some(time_and_waker))?;
-        self.is_waker_registered = self.response_future.is_sent();
-        Ok(())
+        self.send(local_node, plan, args, Some((Instant::now(), cx.waker())))
     }
 
     /// Makes later calls to this node start with the request's current encoding.
-    fn cache_encoding(&self, plan: &CallPlan) {
-        let RemoteRequest { local_node, target, encoding, .. } = &self.request;
+    fn cache_encoding(&self, local_node: &CallingNode, plan: &CallPlan) {
         if let Some(history) = self.history.as_ref().filter(|_| !plan.via.is_exclusive()) {
-            history.set_encoding(&local_node.mesh, target.id, plan.types_key, *encoding);
+            history.set_encoding(
+                &local_node.mesh,
+                self.target.id,
+                plan.types_key,
+                self.terms.encoding,
+            );
         }
     }
 }

@@ -1,6 +1,5 @@
 //! Converts a response into the result of the attempt.
 
-use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -9,15 +8,15 @@ use tokio::time::Instant;
 
 use super::RemoteAttempt;
 use crate::call::attempt::AttemptResult;
-use crate::call::attempt::request::RemoteRequest;
 use crate::call::encoding::NegotiatedEncoding;
 use crate::call::plan::CallPlan;
+use crate::call::plan::calling_node::CallingNode;
 use crate::call::plan::tracked::{TrackedAttempt, take_load_report};
-use crate::call::reply::NodeRef;
 use crate::call::routing::failover::rules_out_crash;
 use crate::call::routing::outcome::Outcome;
 use crate::call::streams::source::{OpenedItems, OpenedStream, StreamOrigin};
-use crate::contract::fields::{Encoding, LoadReport, RunTime};
+use crate::cluster::logic::snapshot::path_to;
+use crate::contract::fields::{Encoding, LoadReport, MethodError, RunTime};
 use crate::contract::payload::codec::CallCodec;
 use crate::contract::payload::dropped_fields::DroppedFieldLog;
 use crate::contract::payload::types::NO_KEY;
@@ -32,27 +31,28 @@ impl RemoteAttempt {
     pub(super) fn finish(
         &mut self,
         response: Response,
+        local_node: &Arc<CallingNode>,
         plan: &CallPlan,
         payload: &mut dyn CallPayload,
     ) -> AttemptResult {
         let Response { result, mut headers, term, load } = response;
         // `term` is the time budget, with the extensions that the handler has made.
-        self.request.time_budget = term;
+        self.terms.time_budget = term;
 
-        if let Some(items) = self.response_future.take_items() {
-            self.record_reply(plan, None);
-            self.open_stream(items, plan, payload);
+        if let Some(items) = self.response.take_items() {
+            self.open_stream(items, local_node, plan, payload);
+            self.record_reply(plan, Instant::now(), None);
             return Ok(headers);
         }
 
         let failure = match result {
             Ok(body) => {
                 self.take_reports(&mut headers, plan);
-                match self.request.read_reply(&body, &mut headers, plan, payload) {
+                match self.read_reply(&body, &mut headers, local_node, plan, payload) {
                     Ok(()) => {
                         let is_error = payload.is_error();
-                        self.report_outcome(Outcome::from_reply(is_error));
-                        self.record_reply(plan, is_error.then_some(&mut *payload));
+                        let at = self.response.replied().unwrap_or_else(Instant::now);
+                        self.record_reply(plan, at, is_error.then_some(&mut *payload));
                         return Ok(headers);
                     }
                     Err(reason) => {
@@ -76,7 +76,7 @@ impl RemoteAttempt {
             }
         };
 
-        let mut failed = self.failed_attempt(failure, plan);
+        let mut failed = self.failed_attempt(failure, local_node, plan);
         // Failover limits how many nodes a call may lose, in case the call itself crashes them. The
         // node does not count as lost if the headers show that it has not crashed.
         if let Some(retry) = &mut failed.retry {
@@ -87,7 +87,7 @@ impl RemoteAttempt {
 
     /// Maps the request's `RpcError` to a `Failure` of the call.
     fn failure(&self, error: RpcError, has_replied: bool) -> Failure {
-        match (error, self.request.encoding) {
+        match (error, self.terms.encoding) {
             // Without a reply, these three errors come from this node.
             (RpcError::RequestTooLarge { limit }, _) if !has_replied => Failure::TooLarge { limit },
             (RpcError::Overloaded { retry_after }, _) if !has_replied => {
@@ -97,14 +97,14 @@ impl RemoteAttempt {
             // A node drops a queued call when at most half of the call's time is left. The guard
             // checks that half has passed, in which case the drop counts as a timeout.
             (RpcError::Deadline { phase: Phase::Queue }, _)
-                if self.began + 2 * self.began.elapsed() >= self.request.time_budget.deadline() =>
+                if self.began + 2 * self.began.elapsed() >= self.terms.time_budget.deadline() =>
             {
                 Failure::TimedOut(Phase::Queue, rpc::Executed::No)
             }
             // A proxy times out at the same deadline, and its reply may arrive before the local
             // timer fires.
             (RpcError::OutcomeUnknown(_), _)
-                if Instant::now() >= self.request.time_budget.deadline() =>
+                if Instant::now() >= self.terms.time_budget.deadline() =>
             {
                 Failure::Rpc(RpcError::Deadline { phase: Phase::Run })
             }
@@ -119,21 +119,21 @@ impl RemoteAttempt {
     fn open_stream(
         &mut self,
         items: Box<ReplyItems>,
+        local_node: &Arc<CallingNode>,
         plan: &CallPlan,
         payload: &mut dyn CallPayload,
     ) {
-        let track =
-            |(router, ticket)| TrackedAttempt::new(router, self.request.target.clone(), ticket);
+        let track = |(router, ticket)| TrackedAttempt::new(router, self.target.clone(), ticket);
         let origin = StreamOrigin {
             tracked: plan.router().zip(self.ticket.take()).map(track),
-            local_node: Some(Arc::clone(&self.request.local_node)),
+            local_node: Some(Arc::clone(local_node)),
             method: plan.method.clone(),
-            node: self.request.target.clone(),
-            path: self.path(),
+            node: self.target.clone(),
+            path: path_to(&local_node.mesh, &self.target.id),
             began: self.began,
         };
 
-        let codec = self.request.encoding.codec();
+        let codec = self.terms.encoding.codec();
         let items = OpenedItems::Remote { items, codec, input: payload.input() };
         payload.open(&mut Some(OpenedStream::new(items, origin, plan)));
     }
@@ -141,66 +141,85 @@ impl RemoteAttempt {
     /// Moves the run time and the load that the request asked for from the headers to the router.
     #[inline]
     fn take_reports(&self, headers: &mut Headers, plan: &CallPlan) {
-        let history = self.history.as_ref().filter(|_| self.request.requests_run_time);
+        let history = self.history.as_ref().filter(|_| self.terms.requests_run_time);
         let Some(router) = history.map(|history| &history.router) else { return };
 
         router.batcher.set_run_time(headers.take_field().map(|RunTime(micros)| micros));
 
-        if self.request.requests_load {
+        if self.requests_load() {
             let deadline = plan.time_budget.deadline();
             let now = Instant::now();
             let is_late = router.is_reply_late(plan.policy, self.began, deadline, now);
-            take_load_report(router, &self.request.target.id, headers, now, is_late);
+            take_load_report(router, &self.target.id, headers, now, is_late);
         } else {
             headers.take_field::<LoadReport>();
         }
     }
 
-    #[inline]
-    fn record_reply(&self, plan: &CallPlan, error: Option<&mut dyn CallPayload>) {
-        // The clock was read when the reply arrived.
-        let at = self.response_future.replied().unwrap_or_else(Instant::now);
-        record_reply(plan, &self.request.target, self.began..at, error);
-    }
-}
-
-impl RemoteRequest {
     /// Decodes a reply, which uses the request's encoding unless it names another.
-    #[inline]
-    pub(super) fn read_reply(
+    fn read_reply(
         &self,
         body: &Bytes,
         headers: &mut Headers,
+        local_node: &CallingNode,
         plan: &CallPlan,
         payload: &mut dyn CallPayload,
     ) -> Result<(), String> {
         let codec = match headers.checked_field().map_err(|error| error.to_string())? {
             Some(Encoding::Cbor) => CallCodec::Cbor,
-            Some(Encoding::Json) | None => self.encoding.codec(),
+            Some(Encoding::Json) | None => self.terms.encoding.codec(),
         };
-        let log = Some(&self.local_node.dropped_fields);
+        headers.take_field::<Encoding>();
+        headers.take_field::<MethodError>();
+
+        let log = Some(&local_node.dropped_fields);
         DroppedFieldLog::check_call(log, plan.method.info(), codec, || {
             codec.read_reply(body, payload)
-        })?;
-
-        headers.take_field::<Encoding>();
-        Ok(())
+        })
     }
-}
 
-/// Adds a reply to the statistics and to the latency estimate of the method.
-/// `span` runs from the request to the reply, and `error` holds the reply if it is a method error.
-#[inline]
-pub(super) fn record_reply(
-    plan: &CallPlan,
-    target: &NodeRef,
-    span: Range<Instant>,
-    error: Option<&mut dyn CallPayload>,
-) {
-    let Some(history) = &plan.history else { return };
-    let elapsed = span.end.saturating_duration_since(span.start);
-    history.latency.observe(&target.id, elapsed);
-    if let Some(recorder) = plan.recorder() {
-        recorder.replied(target, elapsed, span.end, error);
+    /// Takes a *plain* reply and the time of its arrival: a success in the positional encoding,
+    /// without headers or reports. That is the usual response.
+    #[inline(always)]
+    pub(crate) fn take_plain_reply(&mut self) -> Option<(Bytes, Instant)> {
+        let is_positional = matches!(self.terms.encoding, NegotiatedEncoding::SameTypes(_));
+        if is_positional { self.response.take_plain_reply() } else { None }
+    }
+
+    /// Like [`finish`](Self::finish), for a plain reply that has arrived `at` this time.
+    #[inline]
+    pub(crate) fn finish_plain(
+        &mut self,
+        body: &Bytes,
+        at: Instant,
+        local_node: &CallingNode,
+        plan: &CallPlan,
+        payload: &mut dyn CallPayload,
+    ) -> AttemptResult {
+        if let Err(reason) = CallCodec::Postcard.read_reply(body, payload) {
+            self.report_outcome(Outcome::Completed);
+            return Err(self.failed_attempt(Failure::Undecodable(reason), local_node, plan));
+        }
+
+        self.record_reply(plan, at, None);
+        Ok(Headers::new())
+    }
+
+    /// Reports a reply to the router, the latency estimate and the statistics. `error` holds the
+    /// reply if it is a method error.
+    #[inline]
+    pub(in crate::call::attempt) fn record_reply(
+        &mut self,
+        plan: &CallPlan,
+        at: Instant,
+        error: Option<&mut dyn CallPayload>,
+    ) {
+        self.report_outcome(Outcome::from_reply(error.is_some()));
+        let Some(history) = &plan.history else { return };
+        let elapsed = at.saturating_duration_since(self.began);
+        history.latency.observe(&self.target.id, elapsed);
+        if let Some(recorder) = plan.recorder() {
+            recorder.replied(&self.target, elapsed, at, error);
+        }
     }
 }

@@ -269,12 +269,7 @@ impl<'a> RollingScheduler<'a> {
                 Some(route) => route.check(plan, node, Launch::Rolling).map(|()| unicast(node)),
                 None => Ok(unicast(node)),
             },
-            (None, Some(route)) => {
-                prepared.call.start_at(index, node, route).map(|attempt| attempt.result)
-            }
-            (None, None) => {
-                prepared.call.start_on(index, node, Launch::Rolling).map(|attempt| attempt.result)
-            }
+            (None, route) => prepared.call.roll_to(index, node, route),
         };
 
         let reply = started.unwrap_or_else(|error| ready(Err(error)).boxed());

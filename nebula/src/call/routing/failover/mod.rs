@@ -206,10 +206,6 @@ impl FailoverMachine {
         self.lost + nodes < MAX_LOST_NODES + u32::from(self.is_hedged)
     }
 
-    pub(super) fn is_hedged(&self) -> bool {
-        self.is_hedged
-    }
-
     pub(crate) fn has_lost_node(&self) -> bool {
         self.lost > 0
     }

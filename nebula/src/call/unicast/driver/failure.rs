@@ -206,7 +206,7 @@ impl CallDriver {
     pub(super) fn end_attempts(&mut self) -> AttemptLog {
         let hedged = self.hedged.take().map(|attempt| *attempt);
         for attempt in self.running.take().into_iter().chain(hedged) {
-            self.log.push(attempt.cancelled_entry());
+            self.log.push(attempt.cancelled_entry(self.local_node.as_deref()));
         }
         self.log.take(&self.plan.method)
     }

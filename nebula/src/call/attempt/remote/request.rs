@@ -1,0 +1,194 @@
+//! Builds and sends the requests of a remote attempt: the first, and resends if the types differ.
+
+use std::sync::Arc;
+use std::task::Waker;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use macula::rpc::{Request, RequestTemplate, ResponseFuture, StreamLimit};
+use nebula_codec::size_limit::with_size_limit;
+use nebula_util::discard::Discard as _;
+use tokio::time::{Instant, timeout_at};
+
+use super::{RemoteAttempt, RequestTerms};
+use crate::call::encoding::NegotiatedEncoding;
+use crate::call::encoding::encoded_args::Arguments;
+use crate::call::plan::CallPlan;
+use crate::call::plan::calling_node::{CallingNode, in_runtime};
+use crate::call::plan::proxy::{Dispatch, Outbound};
+use crate::call::reply::NodeRef;
+use crate::call::streams::upload;
+use crate::contract::fields::{CallHints, KeepDeadline, WantsReport};
+
+/// The request of a multicast call, built once for all targets that accept the default encoding.
+pub(crate) struct SharedRequest {
+    pub(super) template: RequestTemplate,
+    pub(super) terms: RequestTerms,
+    pub(super) began: Instant,
+}
+
+impl SharedRequest {
+    /// Returns `None` if each target needs a request of its own. If the request cannot be built,
+    /// the attempt on each target reports the error.
+    pub(crate) fn new(
+        local_node: &CallingNode,
+        plan: &CallPlan,
+        targets: &[NodeRef],
+        args: &mut Arguments<'_>,
+    ) -> Option<Self> {
+        let is_plain = plan.has_same_request_for_all();
+        let first = targets.iter().find(|target| is_plain && is_usual(local_node, plan, target))?;
+        let mut terms = RequestTerms::new(plan, plan.signature_key_for(local_node, &first.id));
+
+        // A template holds a body of only one chunk.
+        let (request, _) =
+            terms.build(local_node, plan, args).ok().filter(|(_, tail)| tail.is_empty())?;
+        let began = Instant::now();
+        let template = RequestTemplate::new(request, began, local_node.mesh.limits().max_body)?;
+        Some(Self { template, terms, began })
+    }
+
+    /// Whether the target can read this request.
+    #[inline]
+    pub(super) fn suits(
+        &self,
+        local_node: &CallingNode,
+        plan: &CallPlan,
+        target: &NodeRef,
+    ) -> bool {
+        is_usual(local_node, plan, target)
+            && plan.signature_key_for(local_node, &target.id) == self.terms.key
+    }
+}
+
+/// Whether the target is a remote node that has not rejected the default encoding.
+#[inline]
+fn is_usual(local_node: &CallingNode, plan: &CallPlan, target: &NodeRef) -> bool {
+    let negotiated =
+        || plan.history.as_ref()?.encoding(&local_node.mesh, &target.id, plan.types_key);
+    target.known_id().is_some_and(|id| id != local_node.id()) && negotiated().is_none()
+}
+
+impl RequestTerms {
+    /// Returns the request, and the chunks that continue its body.
+    #[inline(always)]
+    fn build(
+        &mut self,
+        local_node: &CallingNode,
+        plan: &CallPlan,
+        args: &mut Arguments<'_>,
+    ) -> Result<(Request, Vec<Bytes>), String> {
+        let missing = plan.missing_args(self.key);
+        let encode = || self.encoding.encode(args, missing);
+        let (encoding, body) = with_size_limit(local_node.mesh.limits().max_body, encode)?;
+        self.encoding = encoding;
+
+        let key = encoding.key(self.key);
+        let mut request = Request::new(plan.wire_id(), key, body.first, self.time_budget);
+        request.headers = encoding.add_fields(&plan.headers);
+        if let Some(options) = &plan.streams {
+            if let Some(limit) = options.declared_limit {
+                request.headers.set_field(&StreamLimit(limit));
+            }
+            if options.keeps_deadline {
+                request.headers.set_field(&KeepDeadline);
+            }
+        }
+        if let Some(route) = &plan.via.route {
+            route.add_fields(plan, encoding, self.hints(plan), &mut request.headers)?;
+        }
+        if self.requests_run_time {
+            request.headers.set_field(&WantsReport);
+        }
+        Ok((request, body.tail))
+    }
+
+    /// What a proxy needs to know about the call in order to route it without decoding it.
+    fn hints(&self, plan: &CallPlan) -> CallHints {
+        let is_positional = matches!(self.encoding, NegotiatedEncoding::SameTypes(_));
+        CallHints {
+            is_idempotent: plan.idempotent,
+            leaves_if_silent: plan.idempotent && self.has_alternative,
+            has_streams: plan.streams.is_some(),
+            can_use_names: is_positional && !self.needs_same_types,
+        }
+    }
+}
+
+impl RemoteAttempt {
+    /// Sends the request: immediately if `send_immediately` supplies the time and the task,
+    /// otherwise on the first poll.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error message if the arguments cannot be sent.
+    #[inline]
+    pub(super) fn send(
+        &mut self,
+        local_node: &CallingNode,
+        plan: &CallPlan,
+        args: &mut Arguments<'_>,
+        send_immediately: Option<(Instant, &Waker)>,
+    ) -> Result<(), String> {
+        let (mut request, tail) = self.terms.build(local_node, plan, args)?;
+        if let Some(watch) = &self.watch {
+            request.moved.clone_from(&watch.extension);
+            request.sent.clone_from(&watch.sent);
+        }
+
+        let node = self.target.id;
+        self.response = if plan.via.route.is_none() && plan.streams.is_none() {
+            local_node.mesh.call_vectored(node, request, tail, send_immediately)
+        } else {
+            let outbound = Outbound { node, request, tail, is_polled: send_immediately.is_some() };
+            self.send_indirectly(local_node, plan, args, outbound, send_immediately)?
+        };
+        self.is_waker_registered = self.response.is_sent();
+        Ok(())
+    }
+
+    /// Sends a request that goes through a proxy, or opens streams.
+    #[inline(never)]
+    fn send_indirectly(
+        &self,
+        local_node: &CallingNode,
+        plan: &CallPlan,
+        args: &mut Arguments<'_>,
+        mut outbound: Outbound,
+        send_immediately: Option<(Instant, &Waker)>,
+    ) -> Result<ResponseFuture, String> {
+        // A proxy's route addresses the request to its next hop, or sends the request itself.
+        let mesh = &local_node.mesh;
+        if let Some(route) = &plan.via.route {
+            match route.dispatch(mesh, outbound, self.terms.hints(plan))? {
+                Dispatch::Send(hop) => outbound = hop,
+                Dispatch::Sent(response) => return Ok(response),
+            }
+        }
+
+        let Outbound { node, request, tail, .. } = outbound;
+        let Some(options) = plan.streams else {
+            return Ok(mesh.call_vectored(node, request, tail, send_immediately));
+        };
+
+        // A request for sample replies runs no method, so it must not consume the caller's stream.
+        let encoding = self.terms.encoding;
+        let input =
+            args.payload.input().filter(|_| !matches!(encoding, NegotiatedEncoding::Samples(_)));
+        let start = |input| upload::start(input, encoding.codec(), options, &local_node.handle);
+        Ok(mesh.open_vectored(node, request, tail, input.map(start)))
+    }
+
+    /// Resolves when the target has received this node's earlier requests, or at the deadline.
+    #[cold]
+    pub(super) fn barrier(&self, local_node: &Arc<CallingNode>) -> BoxFuture<'static, ()> {
+        let local_node = Arc::clone(local_node);
+        let target = self.target.id;
+        let deadline = self.terms.time_budget.deadline();
+        Box::pin(in_runtime(Some(Arc::clone(&local_node)), async move {
+            timeout_at(deadline, local_node.mesh.flush(target))
+                .await
+                .discard("the request reports the timeout");
+        }))
+    }
+}

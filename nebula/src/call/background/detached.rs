@@ -1,0 +1,78 @@
+//! Finishes a call that its caller has left behind, without a task if possible.
+//!
+//! Such a call occupies a slot on its connection, and is its own waker. The connection that receives
+//! a successful reply wakes it, and it accounts for that reply in place. Anything else may need
+//! decoding, and no code of the application may run in a connection's task. So the call then moves
+//! to a task.
+
+use std::sync::Arc;
+use std::task::{Context, Poll, Wake, Waker};
+
+use nebula_util::sync::Mutex;
+use slab::Slab;
+use tokio_util::task::task_tracker::TaskTrackerToken;
+
+use crate::call::plan::calling_node::CallingNode;
+
+/// A call that can continue in a task. Dropping it cancels it.
+pub(crate) trait Detachable: Future<Output = ()> + Send + 'static {
+    /// Accounts for the successes that have arrived, without running code of the application.
+    /// Resolves when the call cannot continue that way.
+    fn poll_in_place(&mut self, cx: &Context<'_>) -> Poll<()>;
+
+    fn is_finished(&self) -> bool;
+}
+
+/// The calls of a node that have no task, which its stop must wake. `None` once it has stopped.
+pub(super) type DetachedCalls = Mutex<Option<Slab<Waker>>>;
+
+/// The `Option` is taken when the call finishes or moves to a task.
+struct Detached<C>(Mutex<Option<Running<C>>>);
+
+struct Running<C> {
+    call: C,
+    local_node: Arc<CallingNode>,
+    /// The call's key among the [`DetachedCalls`].
+    key: usize,
+    /// Makes the node's shutdown wait for the call.
+    _running: TaskTrackerToken,
+}
+
+/// Lets a call finish in the background, until its node stops.
+pub(crate) fn detach<C: Detachable>(call: C, local_node: Arc<CallingNode>) {
+    let detached = Arc::new(Detached(Mutex::new(None)));
+    let waker = Waker::from(Arc::clone(&detached));
+
+    // Locked first, so that a concurrent stop finds the call.
+    let mut state = detached.0.lock();
+    let background = &local_node.background;
+    let key = background.detached.lock().as_mut().map(|calls| calls.insert(waker));
+    let Some(key) = key else { return };
+    let _running = background.tasks.token();
+    *state = Some(Running { call, local_node, key, _running });
+    drop(state);
+
+    // The first wake registers the waker.
+    detached.wake();
+}
+
+impl<C: Detachable> Wake for Detached<C> {
+    // A connection holds no lock while it wakes a call.
+    fn wake(self: Arc<Self>) {
+        let waker = Waker::from(Arc::clone(&self));
+        let cx = Context::from_waker(&waker);
+        let ended = self.0.lock().take_if(|running| {
+            running.local_node.background.has_stopped()
+                || running.call.poll_in_place(&cx).is_ready()
+        });
+        let Some(Running { call, local_node, key, _running }) = ended else { return };
+
+        let background = &local_node.background;
+        let _waker = background.detached.lock().as_mut().map(|calls| calls.try_remove(key));
+
+        // If the node has stopped, the task cancels the call.
+        if !call.is_finished() {
+            background.run(call);
+        }
+    }
+}
