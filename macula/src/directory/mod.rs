@@ -42,7 +42,6 @@ pub(crate) mod replica;
 pub mod standing;
 mod view;
 
-pub use crate::wire_keys::FEED_EVENT_METADATA;
 pub use encoding::Metadata;
 pub(crate) use record::MAX_RECORD_BYTES;
 pub use record::{

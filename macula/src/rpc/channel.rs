@@ -99,6 +99,9 @@ impl Drop for FailOnDrop {
             waker.wake();
         }
         channel.running.close();
+
+        // The last request may have finished since the timer saw the link close.
+        channel.rescheduled.notify_one();
     }
 }
 

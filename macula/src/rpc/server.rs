@@ -326,6 +326,8 @@ mod tests {
             ReplyStatus::Done,
             ReplyStatus::Panicked,
             ReplyStatus::Overran,
+            ReplyStatus::Aborted,
+            ReplyStatus::TimedOut,
         ];
         statuses.into_iter().for_each(|status| counters.record(status));
         let counts = REASONS.map(|reason| (reason, if reason == "draining" { 3 } else { 1 }));

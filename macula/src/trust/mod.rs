@@ -101,6 +101,7 @@ pub use self::certificates::certificate::Certificate;
 pub use self::certificates::spiffe::{Role, SpiffeId, SpiffeIdError};
 pub(crate) use self::certificates::time::unix_seconds;
 pub use self::files::token::Token;
+pub use crate::wire_keys::FEED_EVENT_METADATA;
 pub use access::policy::{PolicyMode, PolicyStatus};
 pub use error::{CertificateError, RevokeError, TrustError};
 pub use revocation::Revocation;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use crate::fixture::{ECHO, HANG, KEY, Victim};
-use crate::members::{REPLY, REQUEST, expect_open, long_request, noise, request};
+use crate::members::{REPLY, REQUEST, cancel, expect_open, long_request, noise, request, with_id};
 use crate::raw_client::RawPeer;
 
 const SUMMARY: u8 = 7;
@@ -57,19 +57,15 @@ async fn immediately_cancelled_calls_leak_no_handler_or_slot() {
     let (_rude, mut lane) = RawPeer::member(&victim, 10).await;
     let mut seen = 0;
     for round in 0..40 {
-        for id in 0..100 {
+        for id in seen..seen + 100 {
             // The cancellation sometimes arrives before the request. This is supported for odd call
             // ids.
-            let call = long_request(id, HANG);
-            match id % 6 {
-                3 => {
-                    lane.send_frame(&[3, id]).await;
-                    lane.send_frame(&call).await;
-                }
-                _ => {
-                    lane.send_frame(&call).await;
-                    lane.send_frame(&[3, id]).await;
-                }
+            let mut frames = [with_id(&long_request(0, HANG), id), cancel(id)];
+            if id % 6 == 3 {
+                frames.reverse();
+            }
+            for frame in frames {
+                lane.send_frame(&frame).await;
             }
         }
         if round % 10 == 0 {
@@ -83,8 +79,8 @@ async fn immediately_cancelled_calls_leak_no_handler_or_slot() {
     victim.idle().await;
     assert_eq!((victim.mesh.serving(), seen), (0, 4000));
     // All permits have been returned.
-    for id in 0..16 {
-        lane.send_frame(&long_request(id + 100, HANG)).await;
+    for id in seen..seen + 16 {
+        lane.send_frame(&with_id(&long_request(0, HANG), id)).await;
     }
     expect_open(&mut lane).await;
     assert_eq!(victim.mesh.serving(), 16);

@@ -5,6 +5,7 @@ use crate::raw_client::FrameStream;
 
 pub(crate) const REQUEST: u8 = 1;
 pub(crate) const REPLY: u8 = 2;
+pub(crate) const CANCEL: u8 = 3;
 pub(crate) const PING: u8 = 4;
 pub(crate) const PONG: u8 = 5;
 pub(crate) const RECORD: u8 = 6;
@@ -30,6 +31,15 @@ pub(crate) fn long_request(id: u8, method: u64) -> Vec<u8> {
         request.extend_from_slice(most);
     }
     request
+}
+
+/// Replaces the one-byte id of a frame by this id.
+pub(crate) fn with_id(frame: &[u8], id: u64) -> Vec<u8> {
+    [&frame[..1], &postcard::to_vec(&id).unwrap()[..], &frame[2..]].concat()
+}
+
+pub(crate) fn cancel(id: u64) -> Vec<u8> {
+    with_id(&[CANCEL, 0], id)
 }
 
 /// Checks that the victim has processed all frames and keeps the connection open.

@@ -15,6 +15,7 @@ mod members;
 mod other_releases;
 mod raw_client;
 mod replays;
+mod requests;
 mod resource_limits;
 mod unauthenticated;
 

@@ -25,8 +25,7 @@ use crate::call::reply::NodeRef;
 use crate::call::routing::failover::rules_out_crash;
 use crate::call::routing::health::Ticket;
 use crate::call::routing::outcome::Outcome;
-use crate::contract::fields::MethodError;
-use crate::contract::fields::{RunTime, WantsReport};
+use crate::contract::fields::{MethodError, RunTime, WantsReport};
 use crate::serve::admission::sequencer::Position;
 
 /// The reply with its outcome for the router, or the failure.
@@ -196,15 +195,11 @@ impl ForwardedAttempt<'_> {
             .then(|| return_types.get_or_request(self.call, self.target))?
     }
 
-    fn is_error(&self, value: &[u8], is_result: fn(ReturnTypeInfo) -> bool) -> bool {
-        resembles_error(value, self.call.incoming.headers.field())
-            && self.return_type().is_some_and(is_result)
-    }
-
     /// Records an item of the reply stream, which starts with a format byte.
     pub(super) fn record_item(&self, item: &[u8]) {
         let value = item.get(1..).unwrap_or_default();
-        let is_error = self.is_error(value, |return_type| return_type.item_is_result);
+        let is_error = resembles_error(value, self.call.incoming.headers.field())
+            && self.return_type().is_some_and(|return_type| return_type.item_is_result);
         *self.outcome.lock() = Outcome::from_reply(is_error);
     }
 

@@ -1,7 +1,8 @@
-//! Recognizes method errors without knowing a method's types.
+//! Recognizes the errors among a stream's items without knowing the method's types.
 //!
-//! In postcard, `Err` starts like `Some` or `true`. A reply therefore counts as an error only if the
-//! service's description, which a provider is asked for once, says that the method returns a `Result`.
+//! A reply says whether it is an error, but an item does not. In postcard, `Err` starts like `Some`
+//! or `true`. An item therefore counts as an error only if the service's description, which a
+//! provider is asked for once, says that the items are `Result`s.
 //!
 //! The forwarder needs this to count errors against the node that returns them.
 
@@ -23,7 +24,7 @@ use crate::contract::info::description::{MethodDescription, ServiceDescription};
 /// The timeout of a request for the description, and the interval between such requests.
 const DESCRIBE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Whether a value starts like an `Err`. A reply may be in CBOR, whatever the call's `codec`.
+/// Whether a value starts like an `Err`. An item may be in CBOR, whatever the call's `codec`.
 pub(super) fn resembles_error(value: &[u8], codec: Option<Encoding>) -> bool {
     match codec {
         Some(Encoding::Json) => value.starts_with(br#"{"Err""#),
@@ -35,7 +36,6 @@ pub(super) fn resembles_error(value: &[u8], codec: Option<Encoding>) -> bool {
 /// What a forwarder needs to know of a method's return type.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ReturnTypeInfo {
-    pub(super) reply_is_result: bool,
     /// Whether the method returns a stream of `Result`s.
     pub(super) item_is_result: bool,
     pub(super) idle_timeout: Option<Duration>,
@@ -55,7 +55,6 @@ impl ReturnTypeInfo {
         // If no `Result` wraps the stream, an error type can only belong to its items.
         let is_bare_stream = !wrapper.contains('<') && stream.starts_with('<');
         Self {
-            reply_is_result: has_error || method.error.is_some() || is_result(&method.returns),
             item_is_result: is_result(item) || (has_error && is_bare_stream),
             idle_timeout: method.idle,
         }

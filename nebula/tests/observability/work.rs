@@ -131,6 +131,31 @@ async fn samples_have_slow_calls_and_the_time_in_the_queue() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn hanging_call_of_a_fast_method_is_reported_within_200_ms_and_times_out() {
+    // A subscriber would turn the fast paths off.
+    isolate!();
+    for_each_caller(async |server, shop| {
+        for _ in 0..200 {
+            shop.answer(200, 1).await.unwrap();
+        }
+
+        let running = async {
+            sleep(SECOND / 5).await;
+            let work = server.cluster().report(server.id()).await.unwrap().work;
+            work.iter().find(|work| work.name == "Shop.answer").map(|work| work.running)
+        };
+        let (reply, running) = tokio::join!(shop.answer(200, 60_000).timeout(SECOND), running);
+        assert!(matches!(reply, Err(CallError::Deadline(_))), "{reply:?}");
+        assert_eq!(running, Some(1));
+
+        let report = report(server, "Shop.answer").await;
+        assert_eq!((report.running, report.recent.succeeded), (0, 200));
+        assert_eq!(report.recent.failures, [("timeout".to_owned(), 1)].into());
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn oversized_reply_is_a_failure() {
     let mut cluster = Cluster::new(1);
     let server = cluster.node("db").serve(Counter).start().await;

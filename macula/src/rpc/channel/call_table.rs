@@ -299,6 +299,12 @@ mod tests {
 
     use super::*;
 
+    impl CallResult for u64 {
+        fn is_failure(&self) -> bool {
+            false
+        }
+    }
+
     #[derive(Clone, Copy, Debug)]
     enum Step {
         Insert(bool),
@@ -350,12 +356,13 @@ mod tests {
             for step in steps {
                 match step {
                     Step::Insert(has_dedicated_stream) => {
-                        let number = 2 * (calls.len() as u64 + 1) + u64::from(has_dedicated_stream);
                         let woken = Arc::<WakeCounter>::default();
                         let task = Recipient::Task(woken.clone().into());
-                        let id = table.insert(number, has_dedicated_stream, task);
-                        prop_assert_eq!(id, Some(number));
-                        calls.insert(number, (Known::Waiting, woken));
+                        let id = table.insert(0, has_dedicated_stream, task).unwrap();
+                        prop_assert_eq!(id % 2 == 1, has_dedicated_stream);
+                        prop_assert!(calls.keys().all(|earlier| *earlier < id), "ids ascend");
+                        *table.find(id).unwrap() = id;
+                        calls.insert(id, (Known::Waiting, woken));
                     }
                     Step::Complete(id) => {
                         let waker = table.complete(id, end);
@@ -426,10 +433,23 @@ mod tests {
     }
 
     #[test]
+    fn long_call_keeps_its_slot_while_the_ring_wraps_around() {
+        let mut table = CallTable::<u64, u64>::new();
+        let waker = Waker::noop();
+        let long = table.insert(7, false, Recipient::Task(waker.clone())).unwrap();
+        for number in 0..100 {
+            let id = table.insert(number, false, Recipient::Task(waker.clone())).unwrap();
+            assert!(table.complete(id, |waiter| waiter).is_some());
+            assert_eq!(table.poll(id, waker), Poll::Ready(Some(number)));
+        }
+        assert_eq!((table.peek(long), table.slots.len()), (Some(&7), MIN_SLOTS));
+    }
+
+    #[test]
     fn call_table_frees_its_memory_when_many_calls_have_ended() {
         let mut table = CallTable::new();
         let waker = Waker::noop();
-        let ids: Vec<_> = (0..10_000)
+        let ids: Vec<_> = (0..10_000_u64)
             .filter_map(|n| table.insert(n, false, Recipient::Task(waker.clone())))
             .collect();
         assert!(table.slots.len() >= 10_000);

@@ -5,6 +5,7 @@
 //! for the earliest remaining deadline. With five-second timeouts it fires once every five seconds,
 //! regardless of the number of calls.
 
+use std::mem::DropGuard;
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 use std::time::Duration;
@@ -149,6 +150,9 @@ impl Channel {
     /// The connection's timer. It runs until the connection has closed, and the handlers that
     /// outlive their caller have finished.
     pub(super) async fn enforce_deadlines(self: Arc<Self>) {
+        // Nothing would end a handler without this timer, whose I/O thread may exit first.
+        let _abort = DropGuard::new(&self, |channel| channel.abort_handlers());
+
         loop {
             let is_closed = self.link.is_closed();
             if is_closed && self.running.is_empty() {
@@ -167,7 +171,7 @@ impl Channel {
             tokio::select! {
                 biased;
                 () = self.link.closed.cancelled(), if !is_closed => {}
-                () = self.server.stopped.cancelled(), if is_closed => return self.abort_handlers(),
+                () = self.server.stopped.cancelled(), if is_closed => return,
                 () = self.server.services_changed.notified(), if incoming.is_some() => {
                     self.running.unbind();
                 }

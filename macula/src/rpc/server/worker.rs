@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
 
 use futures_util::FutureExt;
+use nebula_util::discard::Discard as _;
 use tokio::time::Instant;
 
 use super::admit::Grant;
@@ -254,7 +255,7 @@ impl Worker {
     pub(super) fn drop_handler(&mut self) {
         self.timer.stop_waiting();
         self.call.unstarted = None;
-        self.call.runner = None;
+        self.call.drop_runner();
     }
 }
 
@@ -317,6 +318,14 @@ impl Call {
             self.control.end_wait();
         }
 
+        // In this order, a concurrent cancellation either prevents the start or stops nothing.
+        if binding.method().runs_to_completion {
+            self.control.outlive_caller();
+            if self.control.is_cancelled() {
+                return Poll::Ready(Ending::Stopped);
+            }
+        }
+
         // The task may also have waited for permission to block a thread.
         self.started_at = Instant::now();
         let in_time = self.started_at < self.control.deadline();
@@ -337,8 +346,14 @@ impl Call {
         &mut self,
         panic: &(dyn std::any::Any + Send),
     ) -> Poll<Result<Answer, HandlerError>> {
-        self.runner = None;
+        self.drop_runner();
         Poll::Ready(Err(panic_error(panic)))
+    }
+
+    /// The request must get its reply even if a destructor of the application panics.
+    fn drop_runner(&mut self) {
+        let runner = self.runner.take();
+        catch_unwind(AssertUnwindSafe(|| drop(runner))).discard("the call has already failed");
     }
 
     /// Lets the adaptive limit measure the call.

@@ -30,6 +30,7 @@ fn status() -> impl Strategy<Value = ReplyStatus> {
             ReplyStatus::InputUnreadable,
             ReplyStatus::Idle,
             ReplyStatus::OutcomeUnknown,
+            ReplyStatus::TimedOut,
             ReplyStatus::ReplyUnwritable,
             ReplyStatus::Replaced,
             ReplyStatus::CallerDeclaredDead,

@@ -8,6 +8,7 @@ mod refusals;
 mod streams;
 mod task_reuse;
 mod vectored;
+mod workers;
 
 use std::assert_matches;
 use std::net::SocketAddr;

@@ -296,6 +296,8 @@ async fn dropped_streams_leave_nothing_behind() {
     }
     tokio::time::sleep(PROPAGATION_TIMEOUT).await;
     assert_eq!(server.serving(), 0);
+    // A worker is evicted after it has been idle for at most 200 ms.
+    tokio::time::sleep(Duration::from_millis(200)).await;
     assert_eq!(tasks(), tasks_before);
     let held: Vec<_> = futures_util::future::join_all(
         (0..500).map(|_| open(&client, &server, SILENT, Bytes::new(), None)),

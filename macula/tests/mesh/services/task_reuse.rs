@@ -1,10 +1,9 @@
 //! Handlers that continue in the idle task of an earlier call.
 
 use std::assert_matches;
-use std::task::{Context, Poll, Waker};
 
 use futures_util::future::join_all;
-use macula::rpc::{CallControl, DeadlineBudget, Handled, HandlerFuture};
+use macula::rpc::{CallControl, DeadlineBudget, HandlerFuture};
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep};
@@ -14,8 +13,8 @@ use super::*;
 const METHOD: u64 = 10;
 const MS: Duration = Duration::from_millis(1);
 
-/// Waits as the body says, and returns the id of its task. As in nebula, its first poll registers
-/// the waker of that task, so a lost wake hangs the call.
+/// Waits as the body says, and returns the id of its task. Its first poll registers the waker of
+/// that task, so a lost wake hangs the call.
 struct Waiting(mpsc::UnboundedSender<Hanging>);
 
 /// A handler that never returns. The receiver fails when the handler is dropped.
@@ -37,14 +36,6 @@ impl Handler for Waiting {
             assert_ne!(call.body, "panic", "on purpose");
             Ok(Bytes::from(tokio::task::id().to_string()).into())
         })
-    }
-
-    fn start_with_waker(&self, call: Incoming, _: [u8; 8], waker: &Waker) -> Handled {
-        let mut running = self.handle(call);
-        match running.as_mut().poll(&mut Context::from_waker(waker)) {
-            Poll::Ready(ran) => Handled::Done(ran),
-            Poll::Pending => Handled::Running(running),
-        }
     }
 }
 
@@ -69,9 +60,15 @@ impl Pair {
         self.client.call_to(self.server.id(), request(METHOD, body)).await.result
     }
 
+    /// Returns the id of an idle task. A connection keeps one from its second recent call on.
+    async fn warm_up(&self) -> Bytes {
+        self.call("sleep").await.unwrap();
+        self.call("sleep").await.unwrap()
+    }
+
     /// Starts a hanging call in a reused task.
     async fn hang(&mut self, time: Duration) -> (tokio::task::AbortHandle, Hanging) {
-        self.call("sleep").await.unwrap();
+        self.warm_up().await;
         let term = DeadlineBudget::new(Instant::now() + time, time, 1);
         let call =
             self.client.call_to(self.server.id(), Request { term, ..request(METHOD, "hang") });
@@ -82,7 +79,7 @@ impl Pair {
 #[tokio::test(start_paused = true)]
 async fn sequential_calls_share_a_task_even_after_a_panic() {
     let pair = Pair::start().await;
-    let task = pair.call("sleep").await.unwrap();
+    let task = pair.warm_up().await;
     assert_matches!(pair.call("panic").await, Err(RpcError::Panicked(_)));
     assert_eq!(pair.call("sleep").await.unwrap(), task);
 }
@@ -105,7 +102,7 @@ async fn concurrent_calls_have_separate_tasks_that_exit_when_idle() {
 
 #[tokio::test(start_paused = true)]
 async fn handler_in_a_reused_task_is_dropped_at_its_deadline() {
-    // Before and after the timer of the idle task.
+    // Before and after the connection's next check for idle workers.
     for (time, is_extended) in [(20, false), (20, true), (300, false), (300, true)] {
         let mut pair = Pair::start().await;
         let (_call, (control, dropped)) = pair.hang(time * MS).await;
@@ -123,12 +120,12 @@ async fn handler_in_a_reused_task_is_dropped_at_its_deadline() {
 #[tokio::test(start_paused = true)]
 async fn handler_in_a_reused_task_is_dropped_at_its_cancellation() {
     let mut pair = Pair::start().await;
-    for by in ["caller", "control", "token"] {
+    for by in ["caller", "control"] {
         let (call, (control, dropped)) = pair.hang(PATIENCE).await;
-        match by {
-            "caller" => call.abort(),
-            "control" => control.cancel(),
-            _ => control.cancelled().cancel(),
+        if by == "caller" {
+            call.abort();
+        } else {
+            control.cancel();
         }
         timeout(10 * MS, dropped).await.expect(by).unwrap_err();
     }
@@ -137,9 +134,9 @@ async fn handler_in_a_reused_task_is_dropped_at_its_cancellation() {
 #[tokio::test(start_paused = true)]
 async fn call_that_arrives_as_the_idle_task_exits_is_answered() {
     let pair = Pair::start().await;
-    for pause in 90..110 {
-        sleep(200 * MS).await;
-        pair.call("sleep").await.unwrap();
+    for pause in 190..210 {
+        sleep(300 * MS).await;
+        pair.warm_up().await;
         sleep(pause * MS).await;
         timeout(20 * MS, pair.call("spawn")).await.unwrap().unwrap();
     }

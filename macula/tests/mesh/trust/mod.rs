@@ -1,5 +1,6 @@
 //! Rotation of the cluster secret, certificates and revocation, in virtual time.
 
+mod bindings;
 mod certificates;
 mod delivery;
 mod dht;

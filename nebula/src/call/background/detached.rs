@@ -12,7 +12,7 @@ use nebula_util::sync::Mutex;
 use slab::Slab;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
-use crate::call::plan::calling_node::CallingNode;
+use super::BackgroundCalls;
 
 /// A call that can continue in a task. Dropping it cancels it.
 pub(crate) trait Detachable: Future<Output = ()> + Send + 'static {
@@ -26,12 +26,15 @@ pub(crate) trait Detachable: Future<Output = ()> + Send + 'static {
 /// The calls of a node that have no task, which its stop must wake. `None` once it has stopped.
 pub(super) type DetachedCalls = Mutex<Option<Slab<Waker>>>;
 
+/// The node that makes a call.
+type Owner = dyn AsRef<BackgroundCalls> + Send + Sync;
+
 /// The `Option` is taken when the call finishes or moves to a task.
 struct Detached<C>(Mutex<Option<Running<C>>>);
 
 struct Running<C> {
     call: C,
-    local_node: Arc<CallingNode>,
+    local_node: Arc<Owner>,
     /// The call's key among the [`DetachedCalls`].
     key: usize,
     /// Makes the node's shutdown wait for the call.
@@ -39,13 +42,17 @@ struct Running<C> {
 }
 
 /// Lets a call finish in the background, until its node stops.
-pub(crate) fn detach<C: Detachable>(call: C, local_node: Arc<CallingNode>) {
+pub(crate) fn detach<C, N>(call: C, local_node: Arc<N>)
+where
+    C: Detachable,
+    N: AsRef<BackgroundCalls> + Send + Sync + 'static,
+{
     let detached = Arc::new(Detached(Mutex::new(None)));
     let waker = Waker::from(Arc::clone(&detached));
 
     // Locked first, so that a concurrent stop finds the call.
     let mut state = detached.0.lock();
-    let background = &local_node.background;
+    let background = (*local_node).as_ref();
     let key = background.detached.lock().as_mut().map(|calls| calls.insert(waker));
     let Some(key) = key else { return };
     let _running = background.tasks.token();
@@ -62,12 +69,12 @@ impl<C: Detachable> Wake for Detached<C> {
         let waker = Waker::from(Arc::clone(&self));
         let cx = Context::from_waker(&waker);
         let ended = self.0.lock().take_if(|running| {
-            running.local_node.background.has_stopped()
+            (*running.local_node).as_ref().has_stopped()
                 || running.call.poll_in_place(&cx).is_ready()
         });
         let Some(Running { call, local_node, key, _running }) = ended else { return };
 
-        let background = &local_node.background;
+        let background = (*local_node).as_ref();
         let _waker = background.detached.lock().as_mut().map(|calls| calls.try_remove(key));
 
         // If the node has stopped, the task cancels the call.

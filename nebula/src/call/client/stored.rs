@@ -56,6 +56,9 @@ use crate::contract::payload::types::TypesKey;
 use crate::contract::payload::values::{CallPayload, CallValues, TypedPayload};
 use crate::contract::wire_keys::{TRACEPARENT_HEADER, VIA_HEADER};
 
+/// The result of a stored call, and its handler's decision about the job.
+type StoredOutcome = (Result<(), CallError<String>>, Option<JobDecision>);
+
 /// A serializable call that can be stored, and made later by any node. The `nebula-jobs` crate
 /// keeps such calls in Postgres.
 ///
@@ -366,7 +369,7 @@ impl StoredCall {
         timeout: Duration,
         job: Option<JobAttempt>,
         trace: Option<TraceContext>,
-    ) -> BoxFuture<'a, (Result<(), CallError<String>>, Option<JobDecision>)> {
+    ) -> BoxFuture<'a, StoredOutcome> {
         Box::pin(async move {
             let mut options = match self.options(timeout) {
                 Ok(options) => options,

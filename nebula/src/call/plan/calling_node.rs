@@ -109,6 +109,12 @@ impl NodeRef {
     }
 }
 
+impl AsRef<BackgroundCalls> for CallingNode {
+    fn as_ref(&self) -> &BackgroundCalls {
+        &self.background
+    }
+}
+
 impl CallingNode {
     /// Adds a failed call to the node's failed-call log, for operators.
     #[cold]

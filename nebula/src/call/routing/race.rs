@@ -27,6 +27,7 @@ use super::route::Route;
 
 /// The backoff between two searches for a candidate that answers.
 const SEARCH_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_millis(500));
+
 /// The attempts in flight, as far as they affect the next one.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum InFlight {

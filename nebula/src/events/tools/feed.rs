@@ -11,8 +11,8 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use macula::directory::FEED_EVENT_METADATA;
 use macula::identity::NodeId;
+use macula::trust::FEED_EVENT_METADATA;
 use nebula_util::sync::Mutex;
 use tokio::sync::mpsc;
 

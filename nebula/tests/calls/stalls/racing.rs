@@ -276,30 +276,44 @@ fn call_without_a_responsive_node_says_so_at_its_deadline() {
 }
 
 #[test]
-fn rival_is_cancelled_when_the_first_node_recovers() {
+fn rival_keeps_its_head_start_when_the_first_node_recovers() {
+    run(1, async |mut cluster| {
+        let site = Site::start(&mut cluster, Caller::Member).await;
+        cluster.pause(&site.servers[0].0);
+
+        // The first node gets the request only when it resumes, which is too late.
+        let call = site.reports.read(8500, Vec::new()).among(["db-0", "db-1"]);
+        let (reply, ()) = join!(call.timeout(10 * SECOND), async {
+            sleep(2 * SECOND).await;
+            cluster.resume(&site.servers[0].0);
+        });
+        assert_eq!((reply.as_deref(), site.started()), (Ok("db-1"), 2));
+    });
+}
+
+#[test]
+fn rival_runs_until_the_recovered_node_replies() {
     for caller in CALLERS {
         run(1, async |mut cluster| {
             let site = Site::start(&mut cluster, caller).await;
-            let call = site.reports.narrow(20_000, false).timeout(60 * SECOND);
-            let (first, reply) = join!(biased;
-                async {
-                    let server = site.next_server().await;
-                    cluster.pause(server);
-                    sleep(ms(900)).await;
-                    cluster.resume(server);
-                    sleep(ms(500)).await;
-                    assert_eq!(site.started(), 2, "{caller:?}");
+            let servers = || site.servers.iter().map(|(node, _)| node);
+            let serving = || servers().map(|node| node.mesh().serving()).sum::<usize>();
+            let idle = serving();
+            let running = || serving().saturating_sub(idle);
+            let stall = async {
+                let server = site.next_server().await;
+                cluster.pause(server);
+                sleep(ms(900)).await;
+                cluster.resume(server);
+                sleep(10 * SECOND).await;
+                assert_eq!((site.started(), running()), (2, 2), "{caller:?}");
+                server.name().to_owned()
+            };
 
-                    // The other nodes have their only slot again.
-                    for (other, _) in site.servers.iter().filter(|(it, _)| it.id() != server.id()) {
-                        let reports = ReportsClient::new(server);
-                        reports.narrow(0, false).to(other.id()).await.unwrap();
-                    }
-                    server.name().to_owned()
-                },
-                call
-            );
-            assert_eq!(reply, Ok(first), "{caller:?}");
+            let call = site.reports.read(20_000, Vec::new()).timeout(60 * SECOND);
+            let (first, reply) = join!(biased; stall, call);
+            sleep(ms(100)).await;
+            assert_eq!((reply, running()), (Ok(first), 0), "{caller:?}");
         });
     }
 }
@@ -326,7 +340,7 @@ fn picked_rival_answers_if_the_first_node_recovers_and_declines() {
 }
 
 #[test]
-fn rival_of_a_short_call_continues_when_the_first_node_recovers() {
+fn rival_answers_if_the_first_node_recovers_and_then_crashes() {
     for caller in CALLERS {
         run(1, async |mut cluster| {
             let site = Site::start(&mut cluster, caller).await;
@@ -362,7 +376,7 @@ fn node_that_stalls_repeatedly_costs_a_call_only_one_rival() {
             };
             let call = site.reports.read(10_000, Vec::new()).timeout(60 * SECOND);
             let ((), reply) = join!(biased; stalls, call);
-            assert_eq!((reply.err(), site.started()), (None, 3), "{caller:?}");
+            assert_eq!((reply.err(), site.started()), (None, 2), "{caller:?}");
         });
     }
 }
@@ -409,20 +423,6 @@ fn call_pays_for_one_rival_if_its_node_recovers_and_then_crashes() {
         // More than half of what the retry budget allows.
         let (replies, ()) = join!(join_all((0..700).map(|_| read())), faults);
         assert_eq!(replies.iter().find_map(|reply| reply.as_ref().err()), None);
-    });
-}
-
-#[test]
-fn rival_continues_if_the_recovered_attempt_may_be_too_late() {
-    run(1, async |mut cluster| {
-        let site = Site::start(&mut cluster, Caller::Member).await;
-        cluster.pause(&site.servers[0].0);
-        let call = site.reports.read(3500, Vec::new()).among(["db-0", "db-1"]);
-        let (reply, ()) = join!(call, async {
-            sleep(2 * SECOND).await;
-            cluster.resume(&site.servers[0].0);
-        });
-        assert_eq!(reply.as_deref(), Ok("db-1"));
     });
 }
 

@@ -39,7 +39,7 @@ struct Model {
     attempts: Vec<(NodeId, Progress)>,
     /// The attempts that were started alongside another.
     added: usize,
-    time_left: Duration,
+    is_hedged: bool,
 }
 
 impl Model {
@@ -51,7 +51,7 @@ impl Model {
         let (mut route, mut race) = (Route::new(is_idempotent), Race::default());
         race.begin_round(&mut route, &caller, caller.now);
         let mut model =
-            Self { caller, route, race, attempts: Vec::new(), added: 0, time_left: 8 * SECOND };
+            Self { caller, route, race, attempts: Vec::new(), added: 0, is_hedged: false };
         model.settle();
         model
     }
@@ -63,24 +63,16 @@ impl Model {
     fn settle(&mut self) {
         for _ in 0..10 {
             let in_flight = self.in_flight();
-            let deadline = self.caller.now + self.time_left;
-            if in_flight == InFlight::Duplicated
-                && self.race.cancels_rival(&mut self.route, &self.caller, deadline)
-            {
-                self.attempts.pop();
-                continue;
-            }
             match self.race.step(
                 &mut self.route,
                 &self.caller,
                 Attempts { in_flight, can_be_resent: true },
             ) {
                 None => return,
-                Some(Step::CancelRival) => unreachable!("only the racer asks for that"),
                 Some(Step::Start { index, replaces }) => {
                     if replaces {
                         let is_unsent = self.attempts.pop().unwrap().1 == Progress::Unsent;
-                        let is_stalled_hedge = self.route.failover.is_hedged()
+                        let is_stalled_hedge = self.is_hedged
                             && matches!(in_flight, InFlight::Stalled { has_second: true, .. });
                         assert!(is_unsent || is_stalled_hedge);
                     }
@@ -100,7 +92,7 @@ impl Model {
 
     /// Returns false if the call has failed.
     fn apply(&mut self, event: Event) -> bool {
-        let Self { caller, route, race, attempts, .. } = self;
+        let Self { caller, route, race, attempts, is_hedged, .. } = self;
         let in_flight = InFlight::new(attempts.iter().copied());
         match event {
             Event::Progress(at, progress) if at < attempts.len() => attempts[at].1 = progress,
@@ -142,7 +134,7 @@ impl Model {
             Event::HedgeDue
                 if route.failover.idempotent && attempts.len() == 1 && in_flight.is_healthy() =>
             {
-                race.hedge(route, caller);
+                *is_hedged |= race.hedge(route, caller);
             }
             _ => {}
         }

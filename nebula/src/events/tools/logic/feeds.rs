@@ -9,8 +9,9 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use macula::directory::{FEED_EVENT_METADATA, NodeStatus, View};
+use macula::directory::{NodeStatus, View};
 use macula::identity::NodeId;
+use macula::trust::FEED_EVENT_METADATA;
 use macula::{HUB, is_hub};
 use nebula_codec::Format;
 use nebula_util::fnv::fnv1a;

@@ -51,7 +51,7 @@ fn call_is_stalled_if_all_its_attempts_are() {
         (&[StalledBeyond], stalled(true, false), false),
         (&[Unresponsive, Unsent], InFlight::Unsent, true),
         (&[Unresponsive, Sent], InFlight::Running, true),
-        (&[Sent, Unresponsive], InFlight::Duplicated, true),
+        (&[Sent, Unresponsive], InFlight::Running, true),
         (&[Unresponsive, StalledBeyond], stalled(false, true), false),
     ];
     for (attempts, summary, is_healthy) in cases {
@@ -209,16 +209,13 @@ fn hedged_call_survives_the_crashes_of_both_attempts_but_no_third() {
 }
 
 #[test]
-fn rival_is_cancelled_after_a_recovery_unless_the_call_may_need_its_head_start() {
-    for (head_start, attempts) in [(2 * SECOND, 1), (2 * SECOND + MS, 2)] {
-        let mut model = Model::stalled(Caller::new(2));
-        model.state_after(&[Event::Waited(true), Event::Progress(1, Sent)]);
-        model.caller.now += head_start;
-        model.apply(Event::Progress(0, Sent));
-        assert_eq!(model.attempts.len(), attempts);
-
-        model.state_after(&[Event::Progress(0, Unresponsive), Event::Waited(true)]);
-        assert_eq!(model.attempts.len(), 2, "the next stall has a rival too");
+fn rival_is_kept_after_a_recovery_and_serves_the_next_stall() {
+    let mut model = Model::stalled(Caller::new(3));
+    model.state_after(&[Event::Waited(true), Event::Progress(1, Sent)]);
+    let rival = model.attempts[1];
+    for progress in [Sent, Unresponsive, Sent] {
+        assert_eq!(model.state_after(&[Event::Progress(0, progress)]), State::Running);
+        assert_eq!((model.added, &model.attempts[1..]), (1, &[rival][..]));
     }
 }
 

@@ -139,14 +139,14 @@ pub(super) fn rows() -> Vec<Case> {
             .await;
             cancels(w, &cut, mesh.open_vectored(db, request, Vec::new(), None)).await;
         }),
-        row("QueuedRequest::into_response", async |w, cut| {
+        row("ResponseFuture", async |w, cut| {
             w.shop.work(1).await.unwrap();
             let mut request = w.serve_untyped(Gate::new(1, 0));
             request.term = DeadlineBudget::fixed(Instant::now() + MINUTE);
             let mut template = RequestTemplate::new(request, Instant::now(), usize::MAX).unwrap();
             let queue = CompletionQueue::new(1);
             let sent = w.web.mesh().send_queued(&w.db.id(), &mut template, &queue, 0).unwrap();
-            cancels(w, &cut, sent.into_response(None)).await;
+            cancels(w, &cut, sent).await;
         }),
         row("Mesh::call_vectored Mesh::open_vectored", async |w, cut| {
             let mut request = w.serve_untyped(Gate::new(1, 0));
