@@ -115,7 +115,8 @@ pub fn service(args: TokenStream, item: TokenStream) -> TokenStream {
 /// # Options
 ///
 /// - `idempotent`: the method is safe to run twice, so calls may be retried or hedged on another
-///   node.
+///   node. Its handler is dropped if the caller leaves. Any other handler that has started keeps
+///   running until its deadline, and so do its nested calls, unless the method has a stream.
 /// - `timeout = "2s"`: the default call timeout, such as `500ms` or `1h 30m`; greater than zero and at
 ///   most 24 hours.
 /// - `idle = "30s"`: the idle timeout of a method that takes or returns a stream. A stream that
@@ -135,10 +136,8 @@ pub fn service(args: TokenStream, item: TokenStream) -> TokenStream {
 ///   (`cx.extend(..)`); 0 disables extensions, the maximum is 1000, and the default is 10.
 /// - `spawn`: runs each call in its own task, for blocking or CPU-bound handlers. On a
 ///   multi-threaded runtime, other calls continue in parallel.
-/// - `run_to_completion`: a handler that has started keeps running if its caller cancels the call or
-///   disconnects, and so do its nested calls. Its deadline, and the end of a shutdown's grace period,
-///   still abort it. A local handler runs in its own task, without the caller's task-locals. Not for
-///   methods with streams.
+/// - `run_to_completion`: the handler keeps running if its caller cancels the call or disconnects,
+///   even though the method is `idempotent`. Not for methods with streams.
 /// - `name = "store"`: the wire name; defaults to the method's name.
 /// - `version = 2`: the version of the method's semantics. Peers with a different version reject
 ///   the call as `Incompatible`. Increase it when the meaning of the method changes; types may

@@ -19,7 +19,7 @@
 //! ```
 //!
 //! Guarantee: only exposed methods and events can be reached or listed. Aborting a request cancels
-//! its call.
+//! its call, but a method that has started and is not `idempotent` keeps running.
 //!
 //! The gateway does not need the types of the services, so it also works with services that are
 //! deployed later. See `nebula::guide::gateway` in the documentation of [`nebula`] for details.

@@ -250,7 +250,9 @@ impl CallControl {
     /// Cancels the call because its caller has left, and stops it unless it
     /// [outlives its caller](Self::outlive_caller).
     pub fn abandon(&self) {
-        let runs_on = self.has(OUTLIVES_CALLER) && !self.has(HAS_STREAMS | FINISHED);
+        // One atomic step, so that a handler that starts concurrently sees it or is not stopped.
+        let flags = self.set(CANCELLED);
+        let runs_on = flags & (OUTLIVES_CALLER | HAS_STREAMS | FINISHED) == OUTLIVES_CALLER;
         self.signal(if runs_on { CANCELLED } else { CANCELLED | STOPPED });
     }
 
@@ -466,7 +468,7 @@ impl CallControl {
     }
 
     /// Inserts a reply header, replacing any with the same key. Returns `false` if the call has
-    /// finished or was cancelled, so that no reply can carry the header.
+    /// finished or was stopped.
     ///
     /// The header reaches the caller if [`reply_headers`](Self::reply_headers) are put into the
     /// [`Answer`](super::Answer).
@@ -516,7 +518,7 @@ impl CallControl {
         set: impl FnOnce(&mut ReplyHeaderCollector) -> Result<bool, HeaderError>,
     ) -> Result<bool, HeaderError> {
         let mut state = self.change();
-        if self.has(FINISHED | CANCELLED) { Ok(false) } else { set(&mut state.reply_headers) }
+        if self.has(FINISHED | STOPPED) { Ok(false) } else { set(&mut state.reply_headers) }
     }
 
     /// The reply headers set so far.

@@ -1,7 +1,7 @@
 //! The handler of a keyed call: waits for the actor and for a slot, and then runs the method.
 //!
-//! A method that has started belongs to its actor. If the caller leaves, the method moves to a task
-//! and runs until its deadline.
+//! A method that has started belongs to its actor. Its call outlives the caller from then on. If
+//! a plugin drops the call anyway, the method moves to a task and runs until its deadline.
 
 // If a call took its slot before it waited for the actor, the backlog of one hot key would occupy
 // all slots of the service. The gate in front of the mailboxes only bounds their total, and has no
@@ -200,7 +200,7 @@ impl<T: Send + 'static> KeyedHandler<T> {
                 tracing::error!(
                     target: "nebula::keyed::objects",
                     service = actors.info.service_name(), method, %key, cause = %failure,
-                    "an actor's method failed after its caller had left"
+                    "an actor's method failed after its call was dropped"
                 );
             }
         };

@@ -1,5 +1,5 @@
 //! Runs an actor's code outside any call: its loader, its timers, `on_leave`, and methods whose
-//! caller has left. Each has a deadline, stops with its service, and has its panic caught.
+//! call was dropped. Each has a deadline, stops with its service, and has its panic caught.
 
 use std::fmt;
 use std::future::{pending, poll_fn};

@@ -72,8 +72,8 @@
 //! # Cancellation
 //!
 //! A call that is cancelled in the mailbox never runs. A running method outlives its caller, and so
-//! do its own calls, unless it makes them through `client.within(&cx)`. A panic or a deadline drops
-//! the actor only if the method takes `&mut self`. What it has saved is not rolled back.
+//! do its own calls, even if it is `idempotent`. A panic or a deadline drops the actor only if the
+//! method takes `&mut self`. What it has saved is not rolled back.
 //!
 //! # Cycles
 //!

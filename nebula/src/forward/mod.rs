@@ -125,7 +125,8 @@ impl Forwarder {
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future cancels the call. The method may have run, completely or in part.
+    /// Dropping the future [cancels](crate::guide::calls#cancellation) the call. A method that has
+    /// started keeps running, unless it is `idempotent` or has a stream.
     pub async fn forward(
         &self,
         mut call: Incoming,

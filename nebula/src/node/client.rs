@@ -150,7 +150,8 @@ impl StoredCall {
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future cancels the call. The method may have run, completely or in part.
+    /// Dropping the future [cancels](crate::guide::calls#cancellation) the call. A method that has
+    /// started keeps running, unless it is `idempotent` or has a stream.
     pub async fn make(&self, node: &Node, timeout: Duration) -> Result<(), CallError<String>> {
         self.call_via(node.calling_node(), timeout, None, None).await.0
     }

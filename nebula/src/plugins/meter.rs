@@ -25,7 +25,7 @@ use crate::serve::supervisor::children::Children;
 /// `cancelled`. So each method has eleven series, independent of callers and arguments.
 ///
 /// `expired` means that a plugin timed the call out. A call that reaches its own deadline counts as
-/// `cancelled`, like one that its caller drops.
+/// `cancelled`, like one whose handler is dropped with its caller.
 ///
 /// All calls that reach the plugins are counted, including those that another plugin rejects or
 /// answers. The duration is measured from the first plugin to the end, excluding time spent in

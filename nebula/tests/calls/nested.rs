@@ -129,7 +129,7 @@ impl Journal for Page {
 
 #[service]
 trait Office {
-    #[api]
+    #[api(idempotent)]
     async fn file(&self, cx: &Context);
 }
 

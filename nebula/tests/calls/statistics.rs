@@ -12,9 +12,9 @@ use tokio::time::{sleep, timeout};
 
 #[service(global, timeout = "1s")]
 trait Store {
-    #[api]
+    #[api(idempotent)]
     async fn get(&self, wait_ms: u64, fails: bool) -> Result<(), String>;
-    #[api(timeout = "1h")]
+    #[api(idempotent, timeout = "1h")]
     async fn hang(&self);
 }
 

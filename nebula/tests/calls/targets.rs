@@ -206,7 +206,7 @@ async fn cancelled_call_does_not_wait_for_the_join() {
 /// Spawns a task that outlives the incoming call, and reports how the task's outgoing call ended.
 #[service]
 trait Outlive {
-    #[api]
+    #[api(idempotent)]
     async fn outlive(&self, cx: &Context, hedge: bool);
 }
 

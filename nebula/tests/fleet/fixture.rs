@@ -30,6 +30,9 @@ pub(crate) trait Till {
     async fn ticks(&self) -> impl Stream<Item = u32>;
     #[api]
     async fn silence(&self) -> impl Stream<Item = u32>;
+    /// Like `run`, but is dropped when its caller leaves.
+    #[api(idempotent)]
+    async fn scan(&self, duration: Duration);
 }
 
 #[service(global)]
@@ -65,6 +68,10 @@ impl Till for Device {
     async fn run(&self, duration: Duration) {
         *self.runs.lock().unwrap().entry(self.name.clone()).or_default() += 1;
         sleep(duration).await;
+    }
+
+    async fn scan(&self, duration: Duration) {
+        self.run(duration).await;
     }
 
     async fn extend(&self, cx: &Context, by: Duration) {

@@ -75,7 +75,7 @@ async fn leaf_with_a_paused_service_is_missing() {
 async fn dropped_call_is_cancelled_on_every_leaf() {
     let mut fleet = Fleet::new(1);
     let (_, till) = fleet.start(2, 4).await;
-    assert!(timeout(SECOND, till.run(60 * SECOND).all()).await.is_err());
+    assert!(timeout(SECOND, till.scan(60 * SECOND).all()).await.is_err());
     assert_eq!(fleet.take_runs().len(), 4);
     within(SECOND, || fleet.leaves.iter().all(|leaf| leaf.mesh().serving() == 0)).await;
 }

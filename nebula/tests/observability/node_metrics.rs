@@ -193,7 +193,7 @@ async fn gauges_of_stopped_nodes_and_services_are_zero() {
 /// Makes a call in a task, which ends with the handler.
 #[service(global)]
 trait Handing {
-    #[api]
+    #[api(idempotent)]
     async fn hand_on(&self, cx: &Context);
 }
 

@@ -23,7 +23,7 @@ pub(crate) trait Inner {
     async fn seen(&self, cx: &Context) -> (Option<String>, Option<String>);
     #[api]
     async fn panics(&self);
-    #[api]
+    #[api(idempotent)]
     async fn waits(&self);
 }
 

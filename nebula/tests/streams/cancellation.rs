@@ -46,7 +46,7 @@ impl Archive for Commits {
 
 #[service]
 trait Parent {
-    #[api]
+    #[api(idempotent)]
     async fn hang(&self, cx: &Context);
 }
 

@@ -364,7 +364,7 @@ async fn tool_has_its_name_and_hints_and_the_server_its_version() {
 
 #[service(global)]
 trait Oven {
-    #[api(timeout = "1h")]
+    #[api(idempotent, timeout = "1h")]
     async fn bake(&self);
 }
 

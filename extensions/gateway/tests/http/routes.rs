@@ -57,7 +57,7 @@ trait Users {
     async fn caller(&self, cx: &Context) -> Vec<(String, String)>;
     #[api]
     async fn panic(&self);
-    #[api(max_concurrent = 1, queue = 0)]
+    #[api(idempotent, max_concurrent = 1, queue = 0)]
     async fn hang(&self);
     #[api(timeout = "50ms")]
     async fn late(&self);

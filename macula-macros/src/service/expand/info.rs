@@ -45,9 +45,7 @@ pub(super) fn method_info(service: &ServiceTrait, method: &ApiMethod) -> TokenSt
     );
     builder.extend(integer_setter("max_extensions", call_settings.max_extensions));
     builder.extend(options.spawn.then(|| quote!(.spawn())));
-    // The methods of actors run to completion anyway.
-    let needs_task = options.run_to_completion && service.args.keyed.is_none();
-    builder.extend(needs_task.then(|| quote!(.run_to_completion())));
+    builder.extend(options.run_to_completion.then(|| quote!(.run_to_completion())));
     builder.extend(service.args.deny_dropped_fields.as_ref().map(|deny| quote!(.#deny())));
     builder.extend(integer_setter("version", options.version));
     builder

@@ -213,6 +213,10 @@ impl Observation {
     /// deadline is reported as late instead. Only the first report has an effect.
     pub(super) fn end(&mut self, outcome: Outcome, now: Instant) {
         let Some(ticket) = self.ticket.take() else { return };
+
+        // A handler that has outlived its caller adds nothing to the goodput.
+        let is_cancelled = self.control.as_ref().is_some_and(CallControl::is_cancelled);
+        let outcome = if is_cancelled { Outcome::Cancelled } else { outcome };
         let deadline = self.control.as_ref().map(CallControl::deadline);
         let is_in_time = outcome == Outcome::Completed && deadline.is_some_and(|at| now < at);
 

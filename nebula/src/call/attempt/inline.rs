@@ -20,7 +20,7 @@ use tokio::task::coop::unconstrained;
 use tokio::time::{Sleep, sleep_until};
 
 use super::local::LocalStart;
-use super::local_handler::SHUTDOWN_WATCH_DELAY;
+use super::local_handler::{AdmittedHandler, DeadlineWatch, SHUTDOWN_WATCH_DELAY};
 use super::round_trip::{needs_round_trip, round_trip_args, round_trip_reply};
 use crate::call::plan::calling_node::{CallingNode, enter, is_in_runtime};
 use crate::call::plan::spec::{CallSpec, CallTarget};
@@ -34,7 +34,8 @@ use crate::contract::context::{Context, HandlerScope};
 use crate::contract::payload::values::CallPayload;
 use crate::observe::running::Unit;
 use crate::serve::execution::activity::record_error;
-use crate::serve::execution::running::{Callee, RunningCall, Unfinished, poll_in_place};
+use crate::serve::execution::running::RunningCall;
+use crate::serve::execution::running::in_place::{Callee, Unfinished, poll_in_place};
 use crate::serve::served::ServedService;
 
 /// Fast path: runs a local handler inline. Most calls need nothing else, so nothing is merged,
@@ -80,19 +81,14 @@ pub(crate) fn run_inline(
     let scope = HandlerScope::new(*time_budget, None, headers.clone());
     let caller = || local_node.map(|node| Arc::clone(&node.caller));
     let cx = || Context::new(caller(), *time_budget, None, headers.clone());
-    let polled = poll_in_place(
-        Callee { served, method_index, local_start: Some(&start.started) },
-        cx,
-        scope,
-        values,
-        task,
-    );
+    let callee = Callee { served, method_index, started: &start.started };
+    let polled = poll_in_place(callee, cx, scope, values, task);
 
     if needs_round_trip && polled.is_ok() {
         round_trip_reply(values).map_err(LocalStart::Failed)?;
     }
     polled.map_err(|unfinished| match unfinished {
-        Unfinished::Pending(call) => LocalStart::Running(Box::new(call), permit.keep()),
+        Unfinished::Pending(call) => LocalStart::Running(call, permit.keep()),
         Unfinished::Failed(error) => LocalStart::Failed(error),
     })
 }
@@ -168,16 +164,39 @@ impl<'a> InlineCall<'a> {
         }
         Poll::Ready(result.map_err(LocalStart::Failed))
     }
+
+    /// Records the cancellation, and lets a [`DeadlineWatch`] drop or detach the handler.
+    #[cold]
+    fn abandon(&mut self) -> Option<()> {
+        let Self { spec, start, served, running, .. } = self;
+        let local_node = spec.node();
+        if let Some(recorder) = spec.recorder(start.started, start.time_budget.deadline()) {
+            let node = NodeRef::local(local_node.as_deref());
+            recorder.cancelled(Some((node.id, &node.name)));
+        }
+
+        // The call's storage for the reply goes away with the caller.
+        let method = served.info().at(spec.method.index_in(served)?)?;
+        let values = served.dispatch().empty_values(method.position()).ok()?;
+        let control = running.as_mut()?.0.control()?;
+        let (call, permit) = running.take()?;
+
+        let watch = DeadlineWatch {
+            control,
+            caller_cancellation: None,
+            local_node,
+            method: Some(method),
+            began: start.started,
+        };
+        drop(watch.run(AdmittedHandler { call, values, permit }, served, None));
+        Some(())
+    }
 }
 
 impl Drop for InlineCall<'_> {
     fn drop(&mut self) {
-        if self.running.is_some()
-            && let Some(recorder) =
-                self.spec.recorder(self.start.started, self.start.time_budget.deadline())
-        {
-            let node = NodeRef::local(self.spec.client_state.backend.node().map(Arc::as_ref));
-            recorder.cancelled(Some((node.id, &node.name)));
+        if self.running.is_some() {
+            self.abandon();
         }
     }
 }

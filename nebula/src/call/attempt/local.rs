@@ -4,7 +4,7 @@
 //!
 //! Any other attempt takes ownership of the call's values, and returns them with the reply or with
 //! a rejection that allows failover. At the deadline the handler is dropped immediately, unless it
-//! has extended the call.
+//! has extended the call. If the caller leaves, the handler may [run on](super::local_handler).
 //!
 //! Calls normally go to the local instance without ranking it, and their successes are only
 //! counted. Once the method's router considers the instance *suspect*, calls rank it with the other
@@ -22,7 +22,7 @@ use macula::rpc::{CallControl, RpcError};
 use tokio::time::Instant;
 
 use super::AttemptResult;
-use super::local_admission::{UnadmittedCall, executed_while_pending};
+use super::local_admission::UnadmittedCall;
 use super::local_handler::{AdmittedHandler, DeadlineWatch, LocalOutcome, spawn_if_pending};
 use super::round_trip::{needs_round_trip, round_trip_reply};
 use crate::call::outcome::failed::{FailedAttempt, FailureContext};
@@ -88,14 +88,14 @@ impl LocalAttempt {
             control: control.clone(),
             caller_cancellation: plan.cancellation.clone(),
             local_node: local_node.clone(),
+            method: plan.method.index_in(&served).and_then(|index| served.info().at(index)),
             began,
         };
 
         let future = match (start, payload.values()) {
             (LocalStart::Running(call, permit), Some(values)) => {
                 let handler = AdmittedHandler { call, values: values.take(), permit };
-                let executed = executed_while_pending(&served);
-                Ok(deadline.watch(handler.run(), move || executed).boxed())
+                Ok(deadline.run(handler, &served, None).boxed())
             }
             (LocalStart::Running(..), None) => Err(RpcError::UnknownMethod.into()),
             (LocalStart::Failed(failure), _) => Err(failure),
@@ -109,13 +109,9 @@ impl LocalAttempt {
 
         let mut attempt = Self { local_node, served, began, control, future, tracked: None };
         attempt.update_suspicion(plan);
-
-        // A method that runs to completion gets a task of its own anyway. It must not get a second
-        // one here, because dropping that task with the caller would cancel the method's context.
-        let outlives_caller = || attempt.method(plan).is_some_and(MethodInfo::runs_to_completion);
-        if plan.spawns_local && !outlives_caller() {
+        if plan.spawns_local {
             let _entered = enter(attempt.local_node.as_deref());
-            attempt.future = spawn_if_pending(attempt.future, attempt.control.clone());
+            attempt.future = spawn_if_pending(attempt.future);
         }
         attempt
     }
@@ -153,11 +149,6 @@ impl LocalAttempt {
     /// Takes the tracker. The attempt of a healthy instance gets one only now.
     fn take_tracked(&mut self, plan: &CallPlan) -> Option<TrackedAttempt> {
         self.tracked.take().map(|tracked| *tracked).or_else(|| self.track(plan))
-    }
-
-    /// The called method, as the local service declares it.
-    fn method(&self, plan: &CallPlan) -> Option<&MethodInfo> {
-        self.served.info().at(plan.method.index_in(&self.served)?)
     }
 
     /// The node that runs the attempt.
@@ -269,7 +260,9 @@ impl LocalAttempt {
             Failure::Rpc(RpcError::Draining) => unavailable(),
             Failure::Rpc(RpcError::UnknownMethod) if self.served.is_closed() => unavailable(),
             Failure::Rpc(RpcError::UnknownMethod) => {
-                let theirs = self.method(plan).map_or([0; 8], MethodInfo::key);
+                let index = plan.method.index_in(&self.served);
+                let method = index.and_then(|index| self.served.info().at(index));
+                let theirs = method.map_or([0; 8], MethodInfo::key);
                 Failure::Rpc(RpcError::Incompatible { theirs })
             }
             failure => failure,

@@ -5,11 +5,8 @@
 
 use std::future::pending;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
-use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
-use futures_util::FutureExt;
 use macula::rpc::admission::{Admission, Permit};
 use macula::rpc::{DeadlineBudget, Executed, Headers, Phase, RpcError};
 use tokio::time::Instant;
@@ -32,13 +29,6 @@ use crate::serve::served::ServedService;
 
 /// The caller id of local calls in a gate's fair queue. Remote callers use part of their node id.
 const LOCAL_CALLER: u64 = 0;
-
-/// Whether the method of a pending call has run. The call may still be waiting in a wrapping
-/// plugin, or for its actor.
-pub(super) fn executed_while_pending(served: &ServedService) -> Executed {
-    let may_wait = served.chain().has_around_hooks() || served.info().is_keyed();
-    if may_wait { Executed::Unknown } else { Executed::Yes }
-}
 
 /// A call that has not passed its method's admission gate.
 pub(super) struct UnadmittedCall {
@@ -132,41 +122,15 @@ impl UnadmittedCall {
             self;
         record_attempt(local_node.as_ref().map_or(IN_PROCESS, |node| &node.name));
         let caller = local_node.as_ref().map(|node| Arc::clone(&node.caller));
-        let control = deadline.control.clone();
-        let mut cx = Context::new(caller, time_budget, Some(control.clone()), headers);
+        let mut cx = Context::new(caller, time_budget, Some(deadline.control.clone()), headers);
         let streams = streams.map(|options| {
             let errors = ItemErrors::new(codec, &*values);
-
-            let input = values.input();
-            LocalStreams::new(options, &served, method_index, &mut cx, input, errors)
+            LocalStreams::new(options, &served, method_index, &mut cx, values.input(), errors)
         });
 
-        let info = served.info().at(method_index);
-        let outlives_caller = info.is_some_and(|method| method.runs_to_completion());
-        let is_spawned = info.is_some_and(|method| method.is_spawned());
-        // A spawned handler may be waiting for a thread, and may start at any moment.
-        let is_queued = Arc::new(AtomicBool::new(is_spawned));
-        let executed = executed_while_pending(&served);
-
-        // Each option of the method wraps the handler's future in another layer.
         let is_local = true;
-        let call = Box::new(RunningCall::new(served, method_index, cx, is_local));
-        let handler = AdmittedHandler { call, values, permit };
-        let mut handler = if is_spawned {
-            handler.spawn(control.clone(), Arc::clone(&is_queued)).boxed()
-        } else {
-            handler.run().boxed()
-        };
-        if outlives_caller {
-            handler = deadline.detach(handler, executed);
-        }
-        drop(local_node);
-        if let Some(streams) = streams {
-            handler = streams.run(handler, control).boxed();
-        }
-
-        let executed = move || if is_queued.load(Relaxed) { Executed::Unknown } else { executed };
-        deadline.watch(handler, executed).await
+        let call = Box::new(RunningCall::new(Arc::clone(&served), method_index, cx, is_local));
+        deadline.run(AdmittedHandler { call, values, permit }, &served, streams).await
     }
 
     /// Whether the service is currently closed to this call.

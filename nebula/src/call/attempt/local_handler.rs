@@ -1,10 +1,13 @@
 //! Runs a local handler and its streams until the handler or its call finishes.
 //!
-//! The parts are layers around one future, which `local_admission.rs` composes. From the inside:
+//! The parts are layers around one future, which `DeadlineWatch::run` composes. From the inside:
 //!
 //! 1. `AdmittedHandler` polls the handler while it holds the permit of the admission gate.
 //! 2. `LocalStreams`, for a method with streams, resolves as soon as the reply stream opens.
-//! 3. `DeadlineWatch` drops the handler at the deadline, on cancellation or when the node stops.
+//! 3. `WatchedHandler` fails the call at its deadline, on cancellation or when the node stops.
+//!
+//! The caller polls that future. Only when the caller leaves does a handler that outlives it move
+//! to a task. It keeps its permit, so a drain or a shutdown waits for it.
 
 use std::future::{self, poll_fn};
 use std::pin::{Pin, pin};
@@ -17,7 +20,9 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use macula::rpc::admission::Permit;
-use macula::rpc::{CallControl, Executed, Headers, Phase, RpcError, run_blocking_method};
+use macula::rpc::{
+    CallControl, CallCounts, Executed, Headers, Phase, RpcError, run_blocking_method,
+};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio::task::coop::unconstrained;
@@ -31,6 +36,7 @@ use crate::call::plan::StreamOptions;
 use crate::call::plan::calling_node::{CallingNode, spawn};
 use crate::call::streams::source::OpenedItems;
 use crate::contract::context::Context as CallContext;
+use crate::contract::info::MethodInfo;
 use crate::contract::payload::streams::input::InputSlot;
 use crate::contract::payload::streams::item_errors::ItemErrors;
 use crate::contract::payload::streams::output::{EncodeItems, HandlerOutput};
@@ -63,13 +69,13 @@ impl LocalOutcome {
 
 /// Watches a call's deadline, caller and node, any of which can abort the call before its handler
 /// returns.
-#[derive(Clone)]
 pub(super) struct DeadlineWatch {
     pub(super) control: CallControl,
-    /// The cancellation token of the handler that makes this call. Fires when that handler's own
-    /// caller is gone.
+    /// Fires when the handler that makes this call `within` its context is stopped.
     pub(super) caller_cancellation: Option<CancellationToken>,
     pub(super) local_node: Option<Arc<CallingNode>>,
+    /// `None` if the service lacks the method.
+    pub(super) method: Option<&'static MethodInfo>,
     pub(super) began: Instant,
 }
 
@@ -98,44 +104,126 @@ impl DeadlineWatch {
         }
     }
 
-    /// Moves a handler to a task, which only the deadline and the node's shutdown can abort.
-    #[cold]
-    pub(super) fn detach(
-        &self,
-        handler: BoxFuture<'static, LocalOutcome>,
-        executed: Executed,
-    ) -> BoxFuture<'static, LocalOutcome> {
-        let watch = Self { caller_cancellation: None, ..self.clone() };
-        let (sender, outcome) = oneshot::channel();
-        let task = async move { drop(sender.send(watch.watch(handler, || executed).await)) };
-        match &self.local_node {
-            Some(node) => node.background.run(task.in_current_span()),
-            None => spawn(task.in_current_span().boxed()),
+    /// Runs a handler, which may have been polled inline, until it returns, opens its stream or is
+    /// aborted. Dropping the future, even before its first poll, means that the caller has left.
+    pub(super) fn run(
+        self,
+        handler: AdmittedHandler,
+        served: &ServedService,
+        streams: Option<LocalStreams>,
+    ) -> impl Future<Output = LocalOutcome> + use<> {
+        let outlives_caller =
+            self.method.is_some_and(|method| method.runs_to_completion(served.info()));
+        let spawned = self.method.filter(|method| method.is_spawned());
+        // A spawned handler may be waiting for a thread, and may start at any moment.
+        let is_queued = Arc::new(AtomicBool::new(spawned.is_some()));
+
+        let mut handler = if let Some(method) = spawned {
+            let control = self.control.clone();
+            let is_queued = Arc::clone(&is_queued);
+            let run = async move {
+                // In this order, a concurrent cancellation prevents the start or stops nothing.
+                if outlives_caller {
+                    control.outlive_caller();
+                }
+                if control.is_cancelled() {
+                    return LocalOutcome::aborted();
+                }
+                is_queued.store(false, Relaxed);
+                handler.run().await
+            };
+            let task = tokio::spawn(run_blocking_method(method.wire_id(), run).boxed());
+            BlockingHandler { task, control: self.control.clone() }.join().boxed()
+        } else {
+            if outlives_caller {
+                self.control.outlive_caller();
+            }
+            handler.run().boxed()
+        };
+        if let Some(streams) = streams {
+            handler = streams.run(handler, self.control.clone()).boxed();
         }
 
-        outcome.map(|received| received.unwrap_or_else(|_| LocalOutcome::aborted())).boxed()
+        // The call may also be waiting in a wrapping plugin, or for its actor.
+        let may_wait = served.chain().has_around_hooks() || served.info().is_keyed();
+        let executed = move || {
+            if may_wait || is_queued.load(Relaxed) { Executed::Unknown } else { Executed::Yes }
+        };
+        WatchedHandler { watch: self, handler: Some(handler) }.run(executed)
     }
 
-    /// Runs a handler until the call expires or is aborted. If the reply races with either, the
-    /// reply wins. On an abort, `executed` is asked whether the method has run.
-    pub(super) async fn watch(
-        self,
-        handler: impl Future<Output = LocalOutcome>,
-        executed: impl Fn() -> Executed + Send,
-    ) -> LocalOutcome {
+    /// Moves a handler to a task, which only the deadline and the node's stop can abort.
+    fn detach(&self, handler: BoxFuture<'static, LocalOutcome>) {
+        let control = self.control.clone();
+        let outcome = async move {
+            tokio::select! {
+                biased;
+                () = control.expired() => LocalOutcome::aborted(),
+                outcome = handler => outcome,
+            }
+        };
+        let Some((node, method)) = self.local_node.as_ref().zip(self.method) else {
+            return spawn(outcome.map(drop).boxed());
+        };
+
+        // The caller of a local call counts it as served, but this call has lost its caller.
+        let work = Arc::clone(&node.work);
+        let began = self.began;
+        node.background.run(outcome.map(move |outcome| {
+            let mut counts = CallCounts::default();
+            counts.record(began.elapsed(), 1);
+            match outcome {
+                LocalOutcome::Replied(mut values, _) => counts.errors = values.is_error().into(),
+                _ => counts.failed = 1,
+            }
+            work.calls.add_served(method.service_name(), method.method_name(), &counts);
+        }));
+    }
+}
+
+/// Drops a pending handler with its call, or detaches it if it outlives its caller.
+struct WatchedHandler {
+    watch: DeadlineWatch,
+    /// `None` once the handler has returned or opened its stream.
+    handler: Option<BoxFuture<'static, LocalOutcome>>,
+}
+
+impl WatchedHandler {
+    /// If the reply races with an abort, the reply wins. On an abort, `executed` is asked whether
+    /// the method has run.
+    async fn run(mut self, executed: impl Fn() -> Executed + Send) -> LocalOutcome {
         // A handler that exhausts the task's coop budget on every poll must not starve the
         // deadline. This is not a `select!`, which polls nothing once the budget is exhausted: a
         // handler that was polled inline skips its next poll, and that skip must be used up now.
-        let mut handler = pin!(handler);
-        let mut aborted = pin!(unconstrained(self.aborted()));
-        poll_fn(move |cx| match handler.as_mut().poll(cx) {
-            Poll::Pending => {
-                let failure = ready!(aborted.as_mut().poll(cx));
-                Poll::Ready(LocalOutcome::Failed(None, Box::new(failure(Phase::Run, executed()))))
+        let Self { watch, handler } = &mut self;
+        let mut aborted = pin!(unconstrained(watch.aborted()));
+        poll_fn(move |cx| {
+            if let Some(Poll::Ready(outcome)) = handler.as_mut().map(|call| call.poll_unpin(cx)) {
+                *handler = None;
+                return Poll::Ready(outcome);
             }
-            result => result,
+            let failure = ready!(aborted.as_mut().poll(cx));
+            Poll::Ready(LocalOutcome::Failed(None, Box::new(failure(Phase::Run, executed()))))
         })
         .await
+    }
+}
+
+impl Drop for WatchedHandler {
+    fn drop(&mut self) {
+        let Some(handler) = self.handler.take() else { return };
+        let DeadlineWatch { control, local_node, .. } = &self.watch;
+
+        // A caller may also leave because of the deadline or the stop, which no handler outlives.
+        let has_stopped = |node: &Arc<CallingNode>| node.background.stopped().is_cancelled();
+        if control.expire() || local_node.as_ref().is_some_and(has_stopped) {
+            return control.cancel();
+        }
+
+        control.abandon();
+        if !control.is_stopped() {
+            self.watch.detach(handler);
+        }
     }
 }
 
@@ -147,7 +235,7 @@ pub(super) struct AdmittedHandler {
 }
 
 impl AdmittedHandler {
-    pub(super) async fn run(mut self) -> LocalOutcome {
+    async fn run(mut self) -> LocalOutcome {
         let result = poll_fn(|cx| self.call.poll(&mut *self.values, cx)).await;
         if result.is_ok() {
             self.permit.complete();
@@ -157,23 +245,6 @@ impl AdmittedHandler {
             Err(failure) => LocalOutcome::Failed(Some(self.values), failure),
         }
     }
-
-    /// Runs the handler in its own task, because it may block its thread and the caller must not
-    /// wait past the deadline. The permit is held until the handler exits. The task clears
-    /// `is_queued` when it starts.
-    pub(super) async fn spawn(
-        self,
-        control: CallControl,
-        is_queued: Arc<AtomicBool>,
-    ) -> LocalOutcome {
-        let method = self.call.method_id().unwrap_or_default();
-        let run = async move {
-            is_queued.store(false, Relaxed);
-            self.run().await
-        };
-        let task = tokio::spawn(run_blocking_method(method, run).boxed());
-        HandlerTaskGuard { task, control }.join().await
-    }
 }
 
 /// Runs an attempt whether or not its caller polls it, as a remote node does. The first poll happens
@@ -181,24 +252,24 @@ impl AdmittedHandler {
 #[cold]
 pub(super) fn spawn_if_pending(
     mut attempt: BoxFuture<'static, LocalOutcome>,
-    control: CallControl,
 ) -> BoxFuture<'static, LocalOutcome> {
     if let Some(outcome) = attempt.as_mut().now_or_never() {
         return future::ready(outcome).boxed();
     }
 
-    let task = tokio::spawn(attempt.in_current_span().boxed());
+    let task = AbortOnDropHandle::new(tokio::spawn(attempt.in_current_span().boxed()));
     // A caller that returns after the deadline must see the result, whatever its coop budget.
-    unconstrained(HandlerTaskGuard { task, control }.join()).boxed()
+    unconstrained(task).map(|joined| joined.unwrap_or_else(|_| LocalOutcome::aborted())).boxed()
 }
 
-/// Aborts a handler's task on drop.
-struct HandlerTaskGuard {
+/// The task of a handler that may block its thread, so that the caller need not wait past the
+/// deadline. It holds the permit until the handler exits, and is aborted on drop.
+struct BlockingHandler {
     task: JoinHandle<LocalOutcome>,
     control: CallControl,
 }
 
-impl HandlerTaskGuard {
+impl BlockingHandler {
     async fn join(mut self) -> LocalOutcome {
         let result = (&mut self.task).await;
         // Joining fails only if the runtime shuts down.
@@ -206,7 +277,7 @@ impl HandlerTaskGuard {
     }
 }
 
-impl Drop for HandlerTaskGuard {
+impl Drop for BlockingHandler {
     fn drop(&mut self) {
         if !self.task.is_finished() {
             // A blocked thread can observe cancellation only through its context.
@@ -224,10 +295,8 @@ pub(super) struct LocalStreams {
     stop: StopWatcher,
     /// `None` if the caller sends no stream.
     upload: Option<UploadTimeouts>,
-    /// Whether the handler moves to a task once it has opened its stream.
-    spawns: bool,
-    /// Whether it does so because its service has a `resync` hook. That hook waits for all earlier
-    /// calls, so the grace period must end a stream even while its reader does not poll it.
+    /// Whether the service has a `resync` hook. That hook waits for all earlier calls, so the grace
+    /// period must end a stream even while its reader does not poll it.
     is_resynced: bool,
 }
 
@@ -264,8 +333,7 @@ impl LocalStreams {
         input: Option<Arc<dyn InputSlot>>,
         errors: ItemErrors,
     ) -> Self {
-        let spawns = input.is_some();
-        let opened = HandlerOutput::for_local_caller(cx, errors, spawns);
+        let opened = HandlerOutput::for_local_caller(cx, errors, input.is_some());
         let stop = StopWatcher::new(served, method_index, cx, input.clone());
 
         let StreamOptions { idle_timeout, idle_replaces_timeout, reply_timeout, .. } = options;
@@ -279,16 +347,16 @@ impl LocalStreams {
             reply_timer: None,
         };
         let is_resynced = served.core().resync_phase().is_some();
-        Self { opened, stop, upload: input.map(upload_timeouts), spawns, is_resynced }
+        Self { opened, stop, upload: input.map(upload_timeouts), is_resynced }
     }
 
     /// Runs the handler until it returns or starts streaming.
-    pub(super) async fn run(
+    async fn run(
         self,
         mut handler: BoxFuture<'static, LocalOutcome>,
         control: CallControl,
     ) -> LocalOutcome {
-        let Self { opened, mut stop, mut upload, spawns, is_resynced } = self;
+        let Self { opened, mut stop, mut upload, is_resynced } = self;
 
         // The handler may send its items and return with the last of the task's coop budget, and
         // the opened stream must still be noticed in that poll.
@@ -331,7 +399,7 @@ impl LocalStreams {
         let is_unfinished = |input: &Arc<dyn InputSlot>| input.progress().finished_at().is_none();
         // The caller may write its input before it reads any item. Nothing would poll the handler
         // meanwhile, so the handler needs a task.
-        if is_resynced || (spawns && input.as_ref().is_some_and(is_unfinished)) {
+        if is_resynced || input.as_ref().is_some_and(is_unfinished) {
             let task = AbortOnDropHandle::new(tokio::spawn(call.in_current_span()));
             call =
                 task.map(|joined| joined.unwrap_or_else(|_| Err(RpcError::Aborted.into()))).boxed();

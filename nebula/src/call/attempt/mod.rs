@@ -30,7 +30,7 @@ use crate::call::plan::calling_node::CallingNode;
 use crate::call::reply::NodeRef;
 use crate::cluster::logic::snapshot::{Path, path_to};
 
-/// An in-flight attempt. Dropping it cancels the attempt.
+/// An in-flight attempt. Dropping it cancels the attempt, which its handler may outlive.
 pub(crate) enum RunningAttempt {
     Local(LocalAttempt),
     Remote(RemoteAttempt),

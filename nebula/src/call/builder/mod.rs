@@ -91,7 +91,8 @@ use crate::contract::payload::streams::SentToMany;
 ///
 /// # Cancel safety
 ///
-/// Dropping the future cancels the call. The method may have run, completely or in part.
+/// Dropping the future [cancels](crate::guide::calls#cancellation) the call. A method that has
+/// started keeps running, unless it is `idempotent` or has a stream.
 #[must_use = "a call does nothing until it is awaited; add `.await`, optionally after \
  `.all()`, `.first()` or `.quorum(..)`"]
 pub struct Call<'a, M: Method, Targets = AnyTarget> {

@@ -63,7 +63,8 @@ impl<'a, M: Method, Targets> Call<'a, M, Targets> {
 ///
 /// # Cancel safety
 ///
-/// Dropping the future cancels the call. The method may have run, completely or in part.
+/// Dropping the future [cancels](crate::guide::calls#cancellation) the call. A method that has
+/// started keeps running, unless it is `idempotent` or has a stream.
 #[must_use = "a call does nothing until it is awaited"]
 pub struct Hedged<'a, M: Method>(pub(super) UnsentCall<'a, M>);
 
@@ -97,7 +98,8 @@ impl<M: Method> fmt::Debug for Hedged<'_, M> {
 ///
 /// # Cancel safety
 ///
-/// Dropping the future cancels the call. The method may have run, completely or in part.
+/// Dropping the future [cancels](crate::guide::calls#cancellation) the call. A method that has
+/// started keeps running, unless it is `idempotent` or has a stream.
 #[must_use = "a call does nothing until it is awaited"]
 pub struct CallWithMetadata<'a, M: Method>(pub(super) UnsentCall<'a, M>);
 

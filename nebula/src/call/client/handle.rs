@@ -62,7 +62,7 @@ impl<S: Service> Handle<S> {
 
 impl<S> Handle<S> {
     /// Returns a handle for calls on behalf of the handler with the context `cx`: they inherit its
-    /// deadline, and are cancelled with it. An open stream then fails at its next read.
+    /// deadline, and are cancelled if it is dropped. An open stream then fails at its next read.
     pub fn within(&self, cx: &Context) -> Self {
         Self::from_state(self.state.within(cx.clone()))
     }

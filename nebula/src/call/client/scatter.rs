@@ -52,8 +52,8 @@ type ItemResult<I, M> = (I, Result<Value<M>, CallError<Error<M>>>);
 ///
 /// # Cancel safety
 ///
-/// A dropped `next()` loses no result. Dropping the stream cancels the calls in flight, and starts
-/// no others.
+/// A dropped `next()` loses no result. Dropping the stream
+/// [cancels](crate::guide::calls#cancellation) the calls in flight, and starts no others.
 pub fn scatter_each<'a, 'c: 'a, I, M, C>(
     items: impl IntoIterator<Item = I, IntoIter: Send + 'a>,
     max_in_flight: usize,

@@ -22,7 +22,8 @@ const PANIC_WARNING: &str = "comparison of replies panicked; they count as diffe
 ///
 /// # Cancel safety
 ///
-/// Dropping the future cancels the calls in flight. The method may have run on some nodes.
+/// Dropping the future [cancels](crate::guide::calls#cancellation) the calls in flight. The
+/// method may have started on some nodes, where it keeps running unless it is `idempotent`.
 #[must_use = "a call does nothing until it is awaited"]
 pub struct Agreed<'a, T, E> {
     call: Multicast<'a, T, E>,

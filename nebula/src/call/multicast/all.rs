@@ -26,7 +26,8 @@ use crate::contract::payload::method::{Error, Method, Value};
 ///
 /// # Cancel safety
 ///
-/// Dropping the future cancels the calls in flight. The method may have run on some nodes.
+/// Dropping the future [cancels](crate::guide::calls#cancellation) the calls in flight. The
+/// method may have started on some nodes, where it keeps running unless it is `idempotent`.
 #[must_use = "a call does nothing until it is awaited"]
 pub struct All<'a, M: Method>(pub(crate) UnsentCall<'a, M>);
 

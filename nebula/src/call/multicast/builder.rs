@@ -74,7 +74,8 @@ impl<'a, T: Send + 'a, E: Send + 'a> Multicast<'a, T, E> {
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future cancels the calls in flight. The method may have run on some nodes.
+    /// Dropping the future [cancels](crate::guide::calls#cancellation) the calls in flight. The
+    /// method may have started on some nodes, where it keeps running unless it is `idempotent`.
     pub fn all(self) -> BoxFuture<'a, Result<Replies<T, E>, NoTarget>> {
         self.run(FanoutKind::All, |mut call, classifier| async move {
             let machine = FanoutMachine::all(Arc::clone(&call.targets.nodes), || call.reject())?;
@@ -106,7 +107,8 @@ impl<'a, T: Send + 'a, E: Send + 'a> Multicast<'a, T, E> {
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future cancels the calls in flight. The method may have run on some nodes.
+    /// Dropping the future [cancels](crate::guide::calls#cancellation) the calls in flight. The
+    /// method may have started on some nodes, where it keeps running unless it is `idempotent`.
     pub fn first(self) -> BoxFuture<'a, Result<Reply<T>, FirstError<T, E>>> {
         self.run(FanoutKind::First, |mut call, classifier| async move {
             let machine = FanoutMachine::first(Arc::clone(&call.targets.nodes), || call.reject())?;
@@ -129,7 +131,8 @@ impl<'a, T: Send + 'a, E: Send + 'a> Multicast<'a, T, E> {
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future cancels the calls in flight. The method may have run on some nodes.
+    /// Dropping the future [cancels](crate::guide::calls#cancellation) the calls in flight. The
+    /// method may have started on some nodes, where it keeps running unless it is `idempotent`.
     pub fn quorum(
         self,
         successes: impl Threshold<Configured>,

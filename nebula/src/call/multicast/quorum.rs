@@ -34,7 +34,8 @@ const NOT_ELIGIBLE: &str = "is not up, or not eligible for this call";
 ///
 /// # Cancel safety
 ///
-/// Dropping the future cancels the calls in flight. The method may have run on some nodes.
+/// Dropping the future [cancels](crate::guide::calls#cancellation) the calls in flight. The
+/// method may have started on some nodes, where it keeps running unless it is `idempotent`.
 #[must_use = "a call does nothing until it is awaited"]
 pub struct Quorum<'a, M: Method> {
     call: UnsentCall<'a, M>,
@@ -284,7 +285,8 @@ impl<M: Method> fmt::Debug for Quorum<'_, M> {
 ///
 /// # Cancel safety
 ///
-/// Dropping the future cancels the calls in flight. The method may have run on some nodes.
+/// Dropping the future [cancels](crate::guide::calls#cancellation) the calls in flight. The
+/// method may have started on some nodes, where it keeps running unless it is `idempotent`.
 #[must_use = "a call does nothing until it is awaited"]
 pub struct First<'a, M: Method> {
     call: UnsentCall<'a, M>,

@@ -50,7 +50,8 @@ use crate::serve::slot::ServedServiceRef;
 ///
 /// # Cancel safety
 ///
-/// Dropping the future cancels the call. The method may have run, completely or in part.
+/// Dropping the future [cancels](crate::guide::calls#cancellation) the call. A method that has
+/// started keeps running, unless it is `idempotent` or has a stream.
 #[must_use = "futures do nothing unless they are awaited"]
 pub struct Unicast<'a, M: Method> {
     state: UnicastState<'a>,

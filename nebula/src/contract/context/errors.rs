@@ -21,7 +21,7 @@ pub enum ExtendError {
          `max_extensions`, whose product sets the limit, or the deadline of the parent call"
     )]
     Latest,
-    /// The call has finished or was cancelled, or its deadline has passed.
+    /// The call has finished, its handler was dropped, or its deadline has passed.
     #[error(
         "cannot extend the deadline: the caller is no longer waiting; stop working on the call"
     )]
@@ -56,8 +56,7 @@ pub enum ReplyHeaderError {
     /// The key or the value is invalid, or the headers together would exceed their limit.
     #[error("{0}")]
     Bounds(#[from] HeaderError),
-    /// The call has finished or was cancelled, or a plugin has dropped the handler to reply
-    /// instead.
+    /// The call has finished, or its handler was dropped, as by a plugin that replies instead.
     #[error(
         "cannot set the reply header: the call has finished or its handler was dropped; set the \
          header before the method returns"

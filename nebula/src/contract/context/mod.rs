@@ -6,8 +6,10 @@
 //! inherit the cell; there, a client created with `within(cx)` propagates them.
 //!
 //! An in-process call allocates its [`CallControl`] lazily. The control holds an extendable
-//! deadline and a cancellation token. Most handlers need neither: when the caller drops the call,
-//! the handler's future is dropped.
+//! deadline and a cancellation token. A handler that returns without waiting needs neither.
+//!
+//! A call is *cancelled* when its caller leaves, and *stopped* when its handler is dropped. Only a
+//! stop affects the handler's own calls, because a handler may outlive its caller.
 
 pub(crate) mod errors;
 mod extras;
@@ -189,7 +191,7 @@ impl Context {
     ///
     /// The extension applies on this node immediately, without a round trip: the caller allowed it
     /// in advance and is notified. If the caller's timer expires before the notification arrives,
-    /// the handler is cancelled as usual.
+    /// the call is [cancelled](Self::cancelled).
     ///
     /// # Errors
     ///
@@ -215,11 +217,13 @@ impl Context {
         (remaining >= more.min(TIMEOUT_DEFAULT)).then_some(granted)
     }
 
-    /// Resolves when the call is cancelled or its deadline has passed.
+    /// Resolves when the caller has left, the handler was dropped, or the deadline has passed.
     ///
-    /// The future of the handler is dropped then, at its next await, so this is useful in code that
-    /// outlives it: a task that holds a clone of the context. A handler that returns normally does
-    /// not count as cancelled. Requires the time driver of the runtime.
+    /// A method that is not `idempotent` [keeps running](crate::guide::calls#cancellation) when its
+    /// caller leaves, and can use this to return early where that is safe. Any other handler is
+    /// dropped at its next await, so only a task with a clone of the context can use this. A
+    /// handler that returns to its caller does not count as cancelled. Requires the time driver of
+    /// the runtime.
     ///
     /// This method is cancel safe.
     pub async fn cancelled(&self) {
@@ -231,9 +235,9 @@ impl Context {
         }
     }
 
-    /// The call's cancellation token, created lazily.
+    /// The token that cancels the handler's own calls when it is stopped, created lazily.
     pub(crate) fn token(&self) -> CancellationToken {
-        self.control().cancelled().clone()
+        self.control().stopped().clone()
     }
 
     /// Returns the call's control. If this thread cannot access it, returns a detached control with

@@ -25,7 +25,7 @@ pub(super) struct CurrentCall {
     /// Whether the handler was dropped before it had a control. A control that destructors or hooks
     /// create later starts out cancelled.
     is_dropped: bool,
-    /// Whether the handler runs on when its caller leaves, so that it can still make calls.
+    /// Whether the handler has called [`outlive_caller`], which a later control must learn.
     outlives_caller: bool,
     /// The trace headers that calls inherit.
     inherited_headers: Headers,
@@ -40,6 +40,8 @@ impl CurrentCall {
             let control = CallControl::new(self.time_budget);
             if self.is_dropped {
                 control.cancel();
+            } else if self.outlives_caller {
+                control.outlive_caller();
             }
             control
         })
@@ -61,10 +63,15 @@ pub(super) fn with_call_state<R>(access: impl FnOnce(&mut CurrentCall) -> R) -> 
     CURRENT_CALL.try_with(|cell| cell.borrow_mut().as_mut().map(access)).ok().flatten()
 }
 
-/// Lets the handler that is polled on this thread make calls after its own call is cancelled.
+/// Lets the handler that is polled on this thread run on if its caller leaves.
 #[inline]
 pub(crate) fn outlive_caller() {
-    with_call_state(|state| state.outlives_caller = true);
+    with_call_state(|state| {
+        state.outlives_caller = true;
+        if let Some(control) = &state.control {
+            control.outlive_caller();
+        }
+    });
 }
 
 /// The name of the service whose handler is polled on this thread.
@@ -84,7 +91,7 @@ pub(crate) fn with_current_call<R>(
 pub(crate) struct OuterCall {
     /// The upper bound on the call's deadline.
     pub(crate) deadline: Instant,
-    /// Whether the outer call was cancelled already.
+    /// Whether the outer handler was stopped already, which cancels its calls.
     pub(crate) cancelled: bool,
     /// The trace headers of the outer call, if it has a trace.
     pub(crate) inherited_headers: Headers,
@@ -106,7 +113,7 @@ impl OuterCall {
             deadline: state.deadline(),
             cancelled: !state.outlives_caller
                 && (state.is_dropped
-                    || state.control.as_ref().is_some_and(CallControl::is_cancelled)),
+                    || state.control.as_ref().is_some_and(CallControl::is_stopped)),
             inherited_headers: state.inherited_headers.clone(),
         })
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use nebula_util::fnv::{method_id, signature_key};
 
-use super::{ProviderWaitLimit, Stragglers, shared_attributes};
+use super::{ProviderWaitLimit, ServiceInfo, Stragglers, is_internal_service, shared_attributes};
 use crate::contract::info::policy::Policy;
 
 /// A method as it is written in its trait.
@@ -172,15 +172,20 @@ impl MethodInfo {
         self
     }
 
-    /// Lets a handler that has started outlive its caller.
+    /// Lets a handler that has started outlive its caller, even if the method is idempotent.
     pub const fn run_to_completion(mut self) -> Self {
         self.run_to_completion = true;
         self
     }
 
-    /// A stream ends with its caller.
-    pub(crate) const fn runs_to_completion(&self) -> bool {
-        self.run_to_completion && !self.has_streams()
+    /// Whether a call of this method of `service` outlives its caller from its first poll.
+    ///
+    /// A stream cannot continue without its other end. The call of an actor may still wait in the
+    /// mailbox, so it decides for itself. nebula's own handlers are cancel safe, and some rely on
+    /// being dropped.
+    pub(crate) fn runs_to_completion(&self, service: &ServiceInfo) -> bool {
+        let is_cancel_safe = self.idempotent || is_internal_service(service.service_name());
+        (self.run_to_completion || !is_cancel_safe) && !self.has_streams() && !service.is_keyed()
     }
 
     /// Marks the method as one that takes a stream.
@@ -304,7 +309,7 @@ impl MethodInfo {
 
     /// Whether handlers start inline, in the caller's task.
     pub(crate) const fn starts_inline(&self) -> bool {
-        !self.spawn && !self.run_to_completion && !self.takes_stream && !self.returns_stream
+        !self.spawn && !self.has_streams()
     }
 
     /// The idle timeout of the method's streams, if set.

@@ -143,8 +143,8 @@ use shared_attributes;
 /// idempotent method cancels them.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Stragglers {
-    /// The calls are cancelled. Running handlers are dropped at their next await, and requests that
-    /// were not sent yet are not sent.
+    /// The calls are [cancelled](crate::guide::calls#cancellation), which stops the handlers of an
+    /// `idempotent` method. Requests that were not sent yet are not sent.
     Cancel,
     /// The calls run in the background until they finish, or until the deadline of the call, within
     /// a [budget](crate::Options::straggler_budget). Requests that were not sent yet are sent.

@@ -1,16 +1,16 @@
 //! Executes a call in this process, for local and remote callers: its plugins, its handler, and the
 //! scope in which both are polled.
 //!
-//! There are two entry points. `poll_in_place` is the fast path: it polls the call once, and builds
-//! a `RunningCall` only if the call is still pending. `RunningCall::new` builds that state first,
-//! for calls that need it before their first poll, such as those with a tracing span or a stream.
+//! A call with a tracing span or a stream needs all its state before the first poll, which
+//! `RunningCall::new` builds. Other calls take a fast path: `start_untracked` if the caller is
+//! remote, and [`in_place`] if it is local.
 //!
 //! The `HandlerScope` makes the call the current one while its code runs, and catches panics.
 //! `values` holds the arguments, and later the reply. A `Unit` is the call's record in the node's
 //! work statistics.
 
-use std::hint::cold_path;
-use std::mem::forget;
+pub(crate) mod in_place;
+
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context as TaskContext, Poll, ready};
@@ -21,7 +21,7 @@ use macula::rpc::{CallControl, Headers, RpcError};
 use nebula_util::discard::Discard as _;
 use tokio::time::Instant;
 
-use super::activity::{TrackedCall, record_failure, with_queueing};
+use super::activity::TrackedCall;
 use super::span::ServerSpan;
 use crate::contract::context::trace::{needs_server_span, new_span};
 use crate::contract::context::{Context, HandlerScope};
@@ -61,136 +61,6 @@ fn poll_execution(
             after_hooks.poll_handler(handler.as_mut(), values, task)
         }
     }
-}
-
-/// The reason why a call was not complete after its first poll.
-#[expect(clippy::large_enum_variant, reason = "each caller boxes it with its own state")]
-pub(crate) enum Unfinished {
-    Pending(RunningCall),
-    Failed(Box<Failure>),
-}
-
-/// The method that a call runs.
-#[derive(Clone, Copy)]
-pub(crate) struct Callee<'a> {
-    pub(crate) served: &'a Arc<ServedService>,
-    pub(crate) method_index: u16,
-    /// The start of the call, if its caller is local.
-    pub(crate) local_start: Option<&'a Instant>,
-}
-
-/// Starts a call and polls it once. Many calls complete on the first poll, so the call's state is
-/// built only if the call is still pending. The reply is stored in `values`; the reply headers are
-/// returned.
-// Inlined into the caller: benchmarks count the instructions of this path.
-#[inline(always)]
-#[expect(clippy::result_large_err, reason = "see `Unfinished`")]
-pub(crate) fn poll_in_place(
-    callee: Callee<'_>,
-    cx: impl FnOnce() -> Context,
-    mut scope: HandlerScope,
-    values: &mut dyn TypedPayload,
-    task: &mut TaskContext<'_>,
-) -> Result<Headers, Unfinished> {
-    let Callee { served, method_index, .. } = callee;
-    scope.set_service(served.info());
-    if !served.chain().has_no_call_hooks() {
-        cold_path();
-        return poll_with_plugins(callee, cx, scope, values, task);
-    }
-
-    let mut handler = None;
-    let first_poll = || {
-        let handler =
-            handler.insert(served.dispatch().start_handler(method_index, cx(), values)?);
-        handler.as_mut().poll(task, values)
-    };
-    let polled = scope.enter(first_poll);
-
-    if let Ok(Poll::Ready(Ok(()))) = polled {
-        // The value contains nothing to drop, but the compiler cannot prove it.
-        forget(polled);
-        return Ok(scope.end());
-    }
-
-    cold_path();
-    Err(unfinished(polled, handler.map(HandlerExecution::Handler), scope, callee))
-}
-
-/// Like `poll_in_place`, but with plugins.
-#[inline(never)]
-#[expect(clippy::result_large_err, reason = "see `Unfinished`")]
-fn poll_with_plugins(
-    callee: Callee<'_>,
-    cx: impl FnOnce() -> Context,
-    mut scope: HandlerScope,
-    values: &mut dyn TypedPayload,
-    task: &mut TaskContext<'_>,
-) -> Result<Headers, Unfinished> {
-    let Callee { served, method_index, local_start } = callee;
-    let mut execution = None;
-    let first_poll = || {
-        begin_with_plugins(
-            &mut execution,
-            served,
-            method_index,
-            cx(),
-            CallPayload { values, is_local: local_start.is_some() },
-        )?;
-        poll_execution(&mut execution, values, task)
-    };
-    let polled = scope.enter(first_poll);
-    if let Ok(Poll::Ready(Ok(()))) = polled {
-        // As in `poll_in_place`, there is nothing to drop.
-        forget(polled);
-        return Ok(scope.end());
-    }
-
-    Err(unfinished(polled, execution, scope, callee))
-}
-
-/// Builds the state of a call that is pending after its first poll, or records its failure.
-///
-/// The outer error of `polled` is a panic. The callers have already handled a successful reply.
-#[inline(never)]
-fn unfinished(
-    polled: thread::Result<Poll<Result<(), Box<Failure>>>>,
-    execution: Option<HandlerExecution>,
-    scope: HandlerScope,
-    callee: Callee<'_>,
-) -> Unfinished {
-    let Callee { served, method_index, local_start } = callee;
-    let is_local = local_start.is_some();
-    let meter = served.meter(method_index);
-    let started = local_start.copied().or_else(|| scope.existing_control()?.started_at());
-    let mut unit = Unit::new(started.unwrap_or_else(Instant::now), scope.headers());
-    unit.set_control(meter.kind(), &scope);
-
-    // A local caller polls the returned call immediately, with the waker that the first poll has
-    // just registered. That second poll is redundant, so `is_waker_registered` skips it.
-    let running_call = |execution, scope, tracked| RunningCall {
-        start: None,
-        execution,
-        scope,
-        span: None,
-        is_waker_registered: is_local,
-        tracked,
-        is_untracked: false,
-    };
-
-    let failure = match polled {
-        Ok(Poll::Ready(Err(error))) => error,
-        Err(panic) => Failure::panicked(panic),
-        Ok(_pending) => {
-            let tracked = TrackedCall::new(meter, unit, is_local);
-            return Unfinished::Pending(running_call(execution, scope, Some(tracked)));
-        }
-    };
-
-    // Dropping the call drops the handler in its scope.
-    let call = running_call(execution, scope, None);
-    record_failure(&meter, with_queueing(unit, call.scope.existing_control()), &failure);
-    Unfinished::Failed(failure)
 }
 
 /// Decodes the arguments of a call of this method.
@@ -414,12 +284,6 @@ impl RunningCall {
     #[inline]
     pub(crate) fn existing_control(&self) -> Option<&CallControl> {
         self.scope.existing_control()
-    }
-
-    /// The wire id of the method. `None` after the first poll.
-    pub(crate) fn method_id(&self) -> Option<u64> {
-        let start = self.start.as_ref()?;
-        Some(start.served.info().at(start.method_index)?.wire_id())
     }
 
     /// The deadline and the cancellation of the call.

@@ -204,7 +204,8 @@ pub enum Ended<'c> {
     Refused(&'c Refusal),
     /// The method or a plugin panicked, with this message.
     Panicked(&'c str),
-    /// The caller cancelled the call, or its deadline expired.
+    /// The handler was dropped, at its deadline or
+    /// [with its caller](crate::guide::calls#cancellation).
     Cancelled,
 }
 

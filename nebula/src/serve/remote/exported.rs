@@ -93,7 +93,7 @@ pub(crate) fn export(
             rpc::Method::new(method.method_name(), method.wire_id(), method.key(), gate);
         exported.more_keys = method.shorter_keys().collect();
         exported.spawn = method.is_spawned();
-        exported.run_to_completion(method.runs_to_completion())
+        exported.run_to_completion(method.runs_to_completion(info))
     });
 
     let exported = Exported {

@@ -146,7 +146,7 @@ async fn shutdown_waits_for_casts() {
 
 #[service(global)]
 trait Relay {
-    #[api]
+    #[api(idempotent)]
     async fn relay(&self, cx: &Context, millis: u64);
 }
 

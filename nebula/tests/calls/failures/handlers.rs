@@ -60,7 +60,7 @@ async fn error_returned_by_the_method_is_not_retried() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn handler_stops_when_the_caller_drops_the_call() {
+async fn idempotent_handler_stops_when_the_caller_drops_the_call() {
     let site = Site::new();
     let handler = TestHandler::new("db", Behavior::Wait);
     let db = site.serve("db", &handler).await;
@@ -68,7 +68,7 @@ async fn handler_stops_when_the_caller_drops_the_call() {
     met(&[&db, &client]).await;
     let call = tokio::spawn({
         let desk = DeskClient::new(&client);
-        async move { desk.guard().timeout(Duration::from_secs(3600)).await }
+        async move { desk.watch().timeout(Duration::from_secs(3600)).await }
     });
     handler.until("began", |count| count.began == 1).await;
     let began = Instant::now();
@@ -91,7 +91,9 @@ async fn running_calls_end_when_the_calling_node_shuts_down() {
     });
     handler.until("began", |count| count.began == 1).await;
     client.shutdown().await.unwrap();
-    handler.until("was dropped", |count| (count.dropped, count.cancelled) == (1, 1)).await;
+    handler.until("was cancelled", |count| count.cancelled == 1).await;
+    handler.set_behavior(Behavior::Answer);
+    handler.until("finished", |count| count.ended == 1).await;
     let error = call.await.unwrap().unwrap_err();
     assert_matches!(error, CallError::Disconnected(_));
     assert_eq!(error.executed(), Executed::Unknown);

@@ -15,7 +15,7 @@ trait Hall {
     #[api(timeout = "40s")]
     async fn left(&self) -> Duration;
     /// Hangs in a nested call to `Desk`.
-    #[api]
+    #[api(idempotent)]
     async fn wait(&self);
 }
 
@@ -28,7 +28,7 @@ impl Hall for HallHandler {
     }
 
     async fn wait(&self) {
-        let _ = self.0.get().unwrap().guard().timeout(PATIENCE).await;
+        let _ = self.0.get().unwrap().watch().timeout(PATIENCE).await;
     }
 }
 

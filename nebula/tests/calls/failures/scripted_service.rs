@@ -35,6 +35,9 @@ pub trait Desk {
     /// Hangs, and spawns a task that waits for the cancellation.
     #[api]
     async fn guard(&self, cx: &Context);
+    /// Like `guard`, but is dropped when its caller leaves.
+    #[api(idempotent)]
+    async fn watch(&self, cx: &Context);
 }
 
 /// The behaviour of a `TestHandler` in a call.
@@ -140,6 +143,10 @@ impl Desk for TestHandler {
             handler.0.count.send_modify(|count| count.cancelled += 1);
         });
         let _ = self.work().await;
+    }
+
+    async fn watch(&self, cx: &Context) {
+        self.guard(cx).await;
     }
 }
 

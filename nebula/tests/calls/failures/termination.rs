@@ -51,7 +51,7 @@ pub trait Odd {
     #[api(timeout = "10s")]
     async fn around(&self, cx: &Context) -> bool;
     /// Stores its context and hangs.
-    #[api(timeout = "30s")]
+    #[api(idempotent, timeout = "30s")]
     async fn holds(&self, cx: &Context);
     #[api(idempotent)]
     async fn picky(&self, picky: Unwritable) -> u8;

@@ -183,7 +183,7 @@ fn pause_in_a_handler_ends_in_time_for_partial_results() {
 
 #[service]
 trait Deploy {
-    #[api]
+    #[api(idempotent)]
     async fn deploy(&self, cx: &Context);
 }
 

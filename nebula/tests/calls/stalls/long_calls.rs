@@ -57,11 +57,13 @@ trait Front {
     #[api]
     async fn extend_nested(&self, after: u32, more: u32) -> Option<u64>;
     /// Appends three rows.
-    #[api(run_to_completion)]
-    async fn write(&self, cx: &Context);
-    #[api(run_to_completion, spawn)]
-    async fn write_in_task(&self, cx: &Context);
     #[api]
+    async fn write(&self, cx: &Context);
+    #[api(spawn)]
+    async fn write_in_task(&self, cx: &Context);
+    #[api(idempotent, run_to_completion)]
+    async fn rewrite(&self, cx: &Context);
+    #[api(idempotent)]
     async fn write_while_awaited(&self, cx: &Context);
 }
 
@@ -104,6 +106,10 @@ impl Front for Coordinator {
     }
 
     async fn write_in_task(&self, cx: &Context) {
+        self.write(cx).await;
+    }
+
+    async fn rewrite(&self, cx: &Context) {
         self.write(cx).await;
     }
 
@@ -168,9 +174,13 @@ fn method_runs_to_completion_after_its_caller_has_cancelled() {
             assert_eq!(rows_after(Box::pin(async { drop(front.write().await) })).await, 3);
             assert_eq!(rows_after(Box::pin(async { drop(front.write_in_task().await) })).await, 3);
             assert_eq!(rows_after(Box::pin(async { drop(front.write().all().await) })).await, 3);
+            assert_eq!(rows_after(Box::pin(async { drop(front.rewrite().await) })).await, 3);
+            let hedged = async { drop(front.rewrite().hedge().await) };
+            assert_eq!(rows_after(Box::pin(hedged)).await, 3);
+            // The handler is dropped, but the append that it has started finishes.
             assert_eq!(
                 rows_after(Box::pin(async { drop(front.write_while_awaited().await) })).await,
-                1
+                2
             );
         }
     });
@@ -209,6 +219,6 @@ fn deadline_and_the_stop_of_its_node_abort_a_method_that_runs_to_completion() {
         timeout(ms(1500), FrontClient::new(&web).write()).await.unwrap_err();
         cluster.kill(&front);
         sleep(5 * SECOND).await;
-        assert_eq!(rows.0.load(SeqCst), 1);
+        assert_eq!(rows.0.load(SeqCst), 2, "only the append that has started must finish");
     });
 }

@@ -104,7 +104,9 @@ impl ::nebula::__private::Method for __users::Remaining {
     type Reply = Duration;
     type Shape = ::nebula::__private::Shape<false>;
     const INFO: &'static ::nebula::__private::MethodInfo =
-        &::nebula::__private::MethodInfo::new("Users", "remaining", "(u64)->Duration").index(2);
+        &::nebula::__private::MethodInfo::new("Users", "remaining", "(u64)->Duration")
+            .index(2)
+            .idempotent();
 }
 
 impl ::nebula::__private::Service for UsersClient {

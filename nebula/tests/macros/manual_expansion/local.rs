@@ -203,6 +203,10 @@ async fn concurrency_permit_is_released_after_success_error_drop_and_timeout() {
     let mut given_up = users.put(ada(1)).into_future();
     assert!(poll!(&mut given_up).is_pending());
     drop(given_up);
+    // The handler outlives its caller, and keeps its permit until it returns.
+    assert_eq!(store.0.running.load(SeqCst), 1);
+    store.0.turn.as_ref().unwrap().add_permits(1);
+    tokio::time::sleep(ms(1)).await;
     assert_matches!(users.put(ada(1)).timeout(ms(9)).await, Err(CallError::Deadline(_)));
     assert_eq!(ready(1).await, Ok(()));
     assert_eq!((store.0.most.load(SeqCst), store.0.running.load(SeqCst)), (1, 0));

@@ -1,4 +1,4 @@
-//! Cancellation stops a call at any stage: in the queue, in a plugin or in the method.
+//! Cancellation stops an idempotent call at any stage: in the queue, in a plugin or in the method.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering::SeqCst};
@@ -25,7 +25,7 @@ const BELOW: u8 = 3;
 
 #[service(global)]
 trait Errands {
-    #[api(max_concurrent = 1, queue = 1)]
+    #[api(idempotent, max_concurrent = 1, queue = 1)]
     async fn run(&self, cx: &Context);
 }
 

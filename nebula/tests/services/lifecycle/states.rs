@@ -268,7 +268,7 @@ async fn service_that_is_not_ready_or_drains_is_unavailable() {
     refused(&near).await;
     refused(&far).await;
     assert_eq!(service.running(), ServiceState::Running, "LC-23: draining stops nothing");
-    waiting.abort();
+    waiting.await.unwrap().unwrap_err();
     let left = service.drain(SECOND).await.unwrap_err().to_string();
     assert_eq!(left, "the service is not drained: cache: 3 jobs");
     busy.store(false, SeqCst);

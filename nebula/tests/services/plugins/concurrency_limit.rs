@@ -14,18 +14,18 @@ use crate::services::plugins::local_and_remote::{Fixture, refused, retry_after};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Starts a call that runs until it is dropped, and waits until it has begun.
+/// Starts a call that runs until it times out, and waits until it has begun.
 async fn begin(client: &SumsClient) -> tokio::task::JoinHandle<()> {
     let client = client.clone();
     let call = tokio::spawn(async move {
-        let _ = client.wait().timeout(1000 * SECOND).await;
+        let _ = client.wait().timeout(20 * SECOND).await;
     });
     tokio::time::sleep(SECOND / 10).await;
     call
 }
 
-/// Retries a call until it is admitted, because cancellation of a dropped remote call takes a
-/// moment to propagate.
+/// Retries a call until it is admitted, because a remote handler is dropped a moment after its call
+/// has timed out.
 async fn passes(client: &SumsClient) {
     for _ in 0..1000 {
         if client.add(1.0, 2.0).await.is_ok() {
@@ -44,9 +44,10 @@ async fn calls_over_the_concurrency_limit_are_rejected() {
         let refused = client.add(1.0, 2.0).await;
         assert_eq!(refused.as_ref().unwrap_err().executed(), Executed::No);
         assert_eq!(retry_after(refused), SECOND / 100);
-        first.abort();
+        first.await.unwrap();
         passes(client).await;
-        second.abort();
+        second.await.unwrap();
+        tokio::time::sleep(SECOND).await;
     }
 }
 
@@ -58,7 +59,7 @@ async fn method_can_have_its_own_concurrency_limit() {
         let call = begin(client).await;
         retry_after(client.wait().timeout(SECOND).await);
         client.add(1.0, 2.0).await.unwrap();
-        call.abort();
+        call.await.unwrap();
         tokio::time::sleep(SECOND).await;
     }
     let unknown = refused(|service| service.plugin(ConcurrencyLimit::new(1).method("ad", 1))).await;
@@ -112,7 +113,9 @@ async fn concurrency_limit_can_change_while_calls_run() {
         let refused = both.service.reconfigure("plugins.concurrency_limit.methods.ad = 1").await;
         assert!(refused.unwrap_err().to_string().contains("unknown method `ad`"));
         client.add(1.0, 2.0).await.unwrap();
-        calls.iter().for_each(|call| call.abort());
+        for call in calls {
+            call.await.unwrap();
+        }
         both.service.reset_config().await.unwrap();
         tokio::time::sleep(SECOND).await;
     }

@@ -15,7 +15,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 #[service(global)]
 pub trait Replica {
     /// Stops when its call is cancelled.
-    #[api(stragglers = "cancel")]
+    #[api(idempotent, stragglers = "cancel")]
     async fn put(&self, call: u64) -> u64;
 
     /// Runs to completion as a straggler.

@@ -161,7 +161,7 @@ async fn calls_cancelled_at_any_moment_leak_no_tasks_and_no_concurrency_slots() 
     assert!(began > ended, "no call was cancelled while its handler was running");
 }
 
-/// Measures how long a handler keeps running after its call was cancelled.
+/// Measures how long an idempotent handler keeps running after its call was cancelled.
 #[tokio::test(start_paused = true)]
 async fn handler_stops_soon_after_its_call_was_cancelled() {
     const ONE_WAY_DELAY: Duration = Duration::from_millis(50);
@@ -173,7 +173,7 @@ async fn handler_stops_soon_after_its_call_was_cancelled() {
     let mut count = keeper.watch();
     let (mut draw, mut stops) = (Draw(19), Vec::new());
     for number in 0..calls {
-        let call = shop.write(number, WAIT_TIMEOUT / 2).into_future();
+        let call = shop.read(number, WAIT_TIMEOUT / 2).into_future();
         // The handler starts after 50 ms, and would run for half a minute.
         let moment = 2 * ONE_WAY_DELAY + Duration::from_micros(draw.below(1_000_000));
         assert!(timeout(moment, call).await.is_err());

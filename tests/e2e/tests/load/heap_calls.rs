@@ -90,10 +90,14 @@ async fn calls_leave_nothing_on_the_heap() {
     })
     .await;
     let give_up = async |shop: ShopClient| {
-        let given_up = timeout(MS, shop.write(1, 50 * MS).into_future()).await;
+        let given_up = timeout(MS, shop.read(1, 50 * MS).into_future()).await;
         assert!(given_up.is_err());
     };
     assert_no_leak("cancelled", CALLS, &site, give_up).await;
+    assert_no_leak("abandoned", CALLS, &site, async |shop| {
+        drop(timeout(MS, shop.write(1, 5 * MS).into_future()).await)
+    })
+    .await;
     let late = async |shop: ShopClient| {
         let late = shop.write(1, 50 * MS).timeout(10 * MS).await;
         assert_matches!(late, Err(CallError::Deadline(_)));

@@ -36,8 +36,9 @@ pub(super) enum Act {
 
 #[service(global, timeout = "40s")]
 pub(super) trait Stage {
+    /// Outlives its caller, but returns when it learns that the caller has left.
     #[api]
-    async fn value(&self, phase: Phase, act: Act) -> Result<u32, String>;
+    async fn value(&self, cx: &Context, phase: Phase, act: Act) -> Result<u32, String>;
     #[api]
     async fn items(
         &self,
@@ -104,8 +105,19 @@ impl Actor {
 }
 
 impl Stage for Actor {
-    async fn value(&self, _: Phase, act: Act) -> Result<u32, String> {
-        self.begin().act(act).await.map(|()| 7)
+    async fn value(&self, cx: &Context, _: Phase, act: Act) -> Result<u32, String> {
+        let run = self.begin();
+        tokio::select! {
+            biased;
+            result = run.act(act) => return result.map(|()| 7),
+            () = cx.cancelled() => {}
+        }
+
+        // At the deadline, a reply would race with the timeout.
+        if cx.remaining().is_zero() {
+            std::future::pending::<()>().await;
+        }
+        Err("the caller has left".to_owned())
     }
 
     async fn items(

@@ -52,7 +52,8 @@ use crate::contract::status::Status;
 ///
 /// # Cancel safety
 ///
-/// Dropping the future cancels the call. The method may have run, completely or in part.
+/// Dropping the future [cancels](crate::guide::calls#cancellation) the call. A method that has
+/// started keeps running, unless it is `idempotent` or has a stream.
 #[must_use = "a call does nothing until it is awaited"]
 pub struct RawCall<'a, V: Wire = Value> {
     local_node: &'a Arc<CallingNode>,
@@ -221,7 +222,8 @@ impl<'a, V: Wire> RawCall<'a, V> {
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future cancels the call. The method may have run, completely or in part.
+    /// Dropping the future [cancels](crate::guide::calls#cancellation) the call. A method that has
+    /// started keeps running, unless it is `idempotent` or has a stream.
     pub async fn reply(self) -> Result<FullReply<V>, CallError<V>> {
         let began = Instant::now();
         self.check(RawRequest::Call)?;
@@ -249,7 +251,8 @@ impl<'a, V: Wire> RawCall<'a, V> {
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future cancels the call. The method may have run, completely or in part.
+    /// Dropping the future [cancels](crate::guide::calls#cancellation) the call. A method that has
+    /// started keeps running, unless it is `idempotent` or has a stream.
     pub async fn stream(self) -> Result<Streaming<V, V>, CallError<V>> {
         self.check(RawRequest::Stream)?;
         let (mut payload, _) = self.send(RawRequest::Stream).await.map_err(CallError::widen)?;

@@ -56,7 +56,8 @@ type Unicast<'a> = Box<dyn FnMut(&NodeRef) -> BoxFuture<'a, AttemptReply> + Send
 ///
 /// # Cancel safety
 ///
-/// Dropping the future or the stream cancels the calls in flight, and calls no further node.
+/// Dropping the future or the stream [cancels](crate::guide::calls#cancellation) the calls in
+/// flight, and calls no further node.
 #[must_use = "a call does nothing until it is awaited"]
 pub struct Rolling<'a, T, E> {
     call: Multicast<'a, T, E>,
@@ -124,7 +125,8 @@ impl<'a, T: Send + 'a, E: Send + 'a> Rolling<'a, T, E> {
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future or the stream cancels the calls in flight, and calls no further node.
+    /// Dropping the future or the stream [cancels](crate::guide::calls#cancellation) the calls in
+    /// flight, and calls no further node.
     pub async fn stream(self) -> Result<BoxStream<'a, Entry<T, E>>, RollingError<T, E>> {
         let next = |mut call: RollingCall<'a, T, E>| async move {
             let (_, entry, _) = call.next().await?;

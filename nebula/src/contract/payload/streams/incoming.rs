@@ -302,7 +302,7 @@ impl<T: Send + 'static> Incoming<T> {
         match catch_unwind(AssertUnwindSafe(|| items.as_mut().poll_next(cx))) {
             // A cancellation also drops the sender of a channel, which looks like its end. The
             // reader waits for its call to finish instead, as it does for a lost caller.
-            Ok(Poll::Ready(None)) if !self.is_remote && self.is_cancelled() => Poll::Pending,
+            Ok(Poll::Ready(None)) if !self.is_remote && self.is_stopped() => Poll::Pending,
             Ok(item) => item,
             Err(panic) => {
                 Poll::Ready(Some(Err(format!("the stream panicked: {}", panic_message(panic)))))
@@ -310,9 +310,9 @@ impl<T: Send + 'static> Incoming<T> {
         }
     }
 
-    fn is_cancelled(&self) -> bool {
+    fn is_stopped(&self) -> bool {
         let calls = self.calls.iter().map(|call| &call.control);
-        calls.chain(&self.parents).any(CallControl::is_cancelled)
+        calls.chain(&self.parents).any(CallControl::is_stopped)
     }
 }
 

@@ -27,7 +27,7 @@ pub trait MethodInput: Sized + Send + 'static {
     /// Holds the stream until it is taken.
     type Slot: Default + Send + 'static;
 
-    /// Aborts the stream if it ends after the call with this context was cancelled.
+    /// Aborts the stream if it ends after the handler with this context was dropped.
     fn within(self, _parent: &Context) -> Self {
         self
     }

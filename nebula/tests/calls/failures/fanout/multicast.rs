@@ -59,7 +59,7 @@ async fn first_success_wins_and_other_calls_are_cancelled() {
     ])
     .await;
     let began = Instant::now();
-    let reply = row.desk.write().stragglers(Stragglers::Cancel).first().await.unwrap();
+    let reply = row.desk.act().stragglers(Stragglers::Cancel).first().await.unwrap();
     assert_eq!((reply.value.as_str(), &*reply.node.name), ("c", "c"));
     assert!(began.elapsed() < LIMIT, "{:?}", began.elapsed());
     // Calls in flight are cancelled, and no call starts later.
@@ -118,7 +118,7 @@ async fn all_waits_for_every_node_and_lists_each_once() {
 async fn quorum_fails_immediately_when_it_becomes_unreachable() {
     let row = ScriptedCluster::new(&[Behavior::Refuse, Behavior::Wait, Behavior::Panic]).await;
     let began = Instant::now();
-    let call = row.desk.write().stragglers(Stragglers::Cancel).quorum(majority());
+    let call = row.desk.act().stragglers(Stragglers::Cancel).quorum(majority());
     let error = call.await.unwrap_err();
     assert!(began.elapsed() < LIMIT, "{:?}", began.elapsed());
     let text = error.to_string();
@@ -188,7 +188,7 @@ async fn stragglers_are_cancelled_or_finish_as_configured() {
 async fn dropped_fan_out_stops_on_all_nodes() {
     let row = ScriptedCluster::new(&[Behavior::Wait; 3]).await;
     let desk = row.desk.clone();
-    let call = tokio::spawn(async move { desk.finish().timeout(PATIENCE).all().await.is_ok() });
+    let call = tokio::spawn(async move { desk.act().timeout(PATIENCE).all().await.is_ok() });
     row.until("began", |count| count.began == 1).await;
     call.abort();
     row.until("was dropped", |count| count.dropped == 1).await;

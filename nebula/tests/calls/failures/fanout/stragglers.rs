@@ -21,7 +21,7 @@ trait Usual {
     async fn write(&self);
     #[api(idempotent)]
     async fn read(&self);
-    #[api(stragglers = "cancel")]
+    #[api(idempotent, stragglers = "cancel")]
     async fn torn(&self);
     #[api(idempotent, stragglers = "finish")]
     async fn kept(&self);
@@ -29,9 +29,9 @@ trait Usual {
 
 #[service(global, stragglers = "cancel")]
 trait Hasty {
-    #[api]
+    #[api(idempotent)]
     async fn write(&self);
-    #[api(stragglers = "finish")]
+    #[api(idempotent, stragglers = "finish")]
     async fn kept(&self);
 }
 
@@ -171,7 +171,7 @@ async fn most_specific_straggler_setting_wins() {
     assert_eq!(ends!(thorough.torn()), Cancel);
     for (client, call) in [(Finish, Cancel), (Cancel, Finish)] {
         let usual = usual.with(|options| options.stragglers(client));
-        assert_eq!(ends!(usual.write()), client);
+        assert_eq!(ends!(usual.write()), Finish, "a started write outlives its cancellation");
         assert_eq!(ends!(usual.read()), client);
         assert_eq!(ends!(usual.torn()), client);
         assert_eq!(ends!(usual.kept()), client);
@@ -209,7 +209,7 @@ async fn dropping_an_undecided_fan_out_stops_its_unfinished_calls() {
     let row = DelayedCluster::new([Duration::ZERO, SECOND, SECOND]).await;
     for node in [&row.client, &row.nodes[0]] {
         let usual = UsualClient::new(node).with(|options| options.stragglers(Finish));
-        let call = usual.write().quorum(at_least(2)).into_future();
+        let call = usual.read().quorum(at_least(2)).into_future();
         assert!(tokio::time::timeout(SECOND / 2, call).await.is_err());
         sleep(2 * SECOND).await;
         assert_eq!(row.handlers[0].count(), (1, 1, 0));

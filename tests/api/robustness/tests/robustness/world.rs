@@ -326,7 +326,7 @@ impl Ping for Tiny {
 #[service(leaves)]
 pub(crate) trait Till {
     /// Takes a second.
-    #[api]
+    #[api(idempotent)]
     async fn print(&self);
 }
 

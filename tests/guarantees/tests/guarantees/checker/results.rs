@@ -71,6 +71,20 @@ pub(super) fn at_most_once(history: &History) -> Verdict {
     })
 }
 
+/// A caller that leaves does not stop a started write before its deadline. Other faults may.
+pub(super) fn started_work_finishes(history: &History) -> Verdict {
+    let applies = history.contract.outlives_caller
+        && history.faults.iter().all(|fault| fault.kind == FaultKind::Neighbour);
+    let is_cut_short = |handler: &Execution| {
+        let times = handler.ended.zip(handler.deadline);
+        let is_early = times.is_some_and(|(ended, deadline)| ended + DEADLINE_MARGIN < deadline);
+        is_early && !handler.is_complete && !handler.has_failed
+    };
+    forbid(history, "had their handler dropped with their caller", |request| {
+        applies && request.is_neglected && request.executions.iter().any(is_cut_short)
+    })
+}
+
 /// Each await of a caller returns by its deadline, and no handler runs for longer than the timeout.
 pub(super) fn deadlines(history: &History) -> Verdict {
     forbid(history, "outlasted their deadline", |request| {

@@ -31,6 +31,8 @@ pub(crate) struct Contract {
     pub(crate) has_nested_calls: bool,
     /// Whether handlers are cancelled at the deadline of the request.
     pub(crate) cancels_handlers: bool,
+    /// Whether a handler that has started keeps running if its caller leaves.
+    pub(crate) outlives_caller: bool,
     /// Whether the first reply cancels the other handlers of the request.
     pub(crate) cancels_losers: bool,
     /// Failover is required only while at most this many providers are lost.
@@ -63,6 +65,7 @@ impl Contract {
         has_handlers: true,
         has_nested_calls: false,
         cancels_handlers: true,
+        outlives_caller: false,
         cancels_losers: false,
         survivable_losses: usize::MAX,
         ignores_lost_holders: false,
@@ -71,6 +74,9 @@ impl Contract {
         logged_bytes: 0,
         min_providers: 1,
     };
+
+    /// A call of a method that is not idempotent, and has no stream.
+    pub(crate) const WRITE: Self = Self { outlives_caller: true, ..Self::CALL };
 
     pub(crate) fn is_multicast(&self) -> bool {
         matches!(self.targets, Targets::All | Targets::First | Targets::Majority)

@@ -13,7 +13,10 @@ use crate::workload::{Caller, Ticket};
 
 const RETRIED: Contract = Contract { is_idempotent: true, ..Contract::CALL };
 
-pub(super) const UNARY: Operation = Operation::new("unary", |it, ticket| unary(it, ticket).boxed());
+pub(super) const UNARY: Operation = Operation {
+    contract: Contract::WRITE,
+    ..Operation::new("unary", |it, ticket| unary(it, ticket).boxed())
+};
 
 pub(super) const IDEMPOTENT: Operation = Operation {
     contract: RETRIED,
@@ -33,7 +36,7 @@ pub(super) const LONG_UNARY: Operation = Operation {
 
 pub(super) const LONG_IDEMPOTENT: Operation = Operation {
     name: "long_idempotent",
-    contract: Contract { is_idempotent: true, ..LONG_UNARY.contract },
+    contract: Contract { latency: LONG_WORK_TIME, ..RETRIED },
     simpler: Some(&LONG_UNARY),
     request: IDEMPOTENT.request,
     ..LONG_UNARY

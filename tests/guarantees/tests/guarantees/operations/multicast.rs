@@ -12,7 +12,7 @@ use crate::workload::{Caller, Ticket};
 use crate::world::provider_id;
 
 pub(super) const ALL: Operation = Operation {
-    contract: Contract { targets: Targets::All, ..Contract::CALL },
+    contract: Contract { targets: Targets::All, ..Contract::WRITE },
     rate: 4,
     prepare: |caller| note_missing_inventory(caller).boxed(),
     ..Operation::new("all", |it, ticket| all(it, ticket).boxed())
@@ -32,7 +32,7 @@ pub(super) const ROLLING: Operation = Operation {
 
 /// Uploads a stream to a few providers at a time.
 pub(super) const ROLLING_STREAM: Operation = Operation {
-    contract: Contract { items: &ITEMS, ..ROLLING.contract },
+    contract: Contract { items: &ITEMS, outlives_caller: false, ..ROLLING.contract },
     rate: 4,
     prepare: ROLLING.prepare,
     ..Operation::variant("rolling_stream", |it, ticket| rolling_stream(it, ticket).boxed())
@@ -52,7 +52,7 @@ pub(super) const AMONG_ALL: Operation = Operation {
 };
 
 pub(super) const FIRST: Operation = Operation {
-    contract: Contract { targets: Targets::First, ..Contract::CALL },
+    contract: Contract { targets: Targets::First, ..Contract::WRITE },
     rate: 4,
     ..Operation::new("first", |it, ticket| first(it, ticket).boxed())
 };

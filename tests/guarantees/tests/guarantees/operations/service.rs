@@ -67,7 +67,7 @@ macro_rules! work_service {
                 items: Incoming<u32>,
             ) -> Result<(Receipt, Vec<u32>), String>;
             /// For neighbours: never returns.
-            #[api(timeout = "120s")]
+            #[api(idempotent, timeout = "120s")]
             async fn hang(&self);
             /// For neighbours: an endless stream.
             #[api]
@@ -163,7 +163,7 @@ macro_rules! work_service {
         /// The service before it had any of the methods that operations call.
         #[service($scope)]
         trait $previous {
-            #[api(timeout = "120s")]
+            #[api(idempotent, timeout = "120s")]
             async fn hang(&self);
         }
 

@@ -16,9 +16,9 @@ use super::workload::Workload;
 /// Both methods take the index of a call and its nesting depth, and return whether it succeeded.
 #[service(global)]
 trait Mixed {
-    #[api]
+    #[api(idempotent)]
     async fn even(&self, call: usize, depth: usize) -> bool;
-    #[api]
+    #[api(idempotent)]
     async fn odd(&self, call: usize, depth: usize) -> bool;
 }
 

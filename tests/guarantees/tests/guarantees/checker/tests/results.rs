@@ -49,6 +49,18 @@ fn second_execution_is_rejected() {
 }
 
 #[test]
+fn write_that_is_dropped_with_its_caller_is_rejected() {
+    let mut valid = served_by(&[1], Contract { outlives_caller: true, ..CALL });
+    let request = &mut valid.requests[5];
+    request.is_neglected = true;
+    request.returned = None;
+    request.executions[0].deadline = Some(request.started + TIMEOUT);
+    assert_rejects(Rule::StartedWorkFinishes, &valid, |history| {
+        history.requests[5].executions[0].is_complete = false;
+    });
+}
+
+#[test]
 fn late_caller_or_handler_is_rejected() {
     let mut valid = calls().under(FaultKind::BadHandlers);
     valid.fail([5]);

@@ -19,7 +19,7 @@ const KEYS: usize = 32;
 const HOT_KEYS: usize = 12;
 
 pub(crate) const KEYED: Operation = Operation {
-    contract: Contract { targets: Targets::Owner, ..Contract::CALL },
+    contract: Contract { targets: Targets::Owner, ..Contract::WRITE },
     rate: 5,
     serve: |node, provider| serve(node, provider, Duration::ZERO).boxed(),
     ..Operation::new("keyed", |it, ticket| call(it, ticket).boxed())
