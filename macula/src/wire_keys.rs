@@ -33,6 +33,32 @@ impl Field for StreamLimit {
     const TAG: u8 = 2;
 }
 
+/// Marks a *cast*, a request that is sent on a [credit](crate::rpc::admission::CREDIT_LEASE). The
+/// request's own deadline only bounds its time in queues.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct CastTerms {
+    /// The timeout of the method, from its start.
+    pub timeout_ms: u32,
+    /// How often the method may extend its deadline.
+    pub extensions: u32,
+    /// Tells the methods of one node, and the senders behind one bridge, apart.
+    pub flow: u32,
+    /// The window that the sender knows. With zero, the request only asks for one, and runs nothing.
+    pub window: u16,
+}
+
+impl Field for CastTerms {
+    const TAG: u8 = 3;
+}
+
+/// In a successful reply: the casts that the sender may have in flight, unless it knows that number.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct CastWindow(pub u16);
+
+impl Field for CastWindow {
+    const TAG: u8 = 4;
+}
+
 /// The HTTP header with the random id of a TCP tunnel, which stays the same when it reconnects.
 pub(crate) const TUNNEL_ID_HEADER: &str = "Macula-Tunnel";
 

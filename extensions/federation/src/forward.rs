@@ -12,11 +12,11 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use nebula::Status;
-use nebula::extend::bridging::Gate;
 use nebula::extend::bridging::{
     CLUSTERS_METADATA, Hop, KNOWN_CLUSTERS_METADATA, RequiredVersion, Target, VERSIONS_METADATA,
     VIA_HEADER, WaitingActors, method_id, ordered_key,
 };
+use nebula::extend::bridging::{CastTerms, Gate};
 use nebula::extend::bridging::{Handler, HandlerError, HandlerFuture, Incoming, Method, Service};
 use nebula::nodes::VersionRequirement;
 use tokio::time::Instant;
@@ -107,13 +107,18 @@ impl Route {
                 let cluster_usage = cluster_usage.ok_or(HandlerError::Draining)?.map_err(denied)?;
 
                 let id = self.method_ids(*method).next().map_or(0, |(_, id)| id);
-                let share = match ordered_key(headers) {
-                    Some(actor_key) => {
+                // The casts to a method wait for the quota like the calls to one actor.
+                let enqueue = |key: String| cluster_usage.enqueue(id, &key, body.len());
+                let share = match (ordered_key(headers), headers.field::<CastTerms>()) {
+                    (Some(actor_key), _) => {
                         let service = self.services.first().map_or("", String::as_str);
-                        let actor = format!("{service}/{actor_key}");
-                        cluster_usage.enqueue(id, &actor, body.len()).map(Share::Actor)
+                        enqueue(format!("{service}/{actor_key}")).map(Share::Actor)
                     }
-                    None => cluster_usage.admit(Flow::Calls(id), body.len(), now).map(Share::Slot),
+                    (None, Some(terms)) if terms.window > 0 => {
+                        enqueue(id.to_string()).map(Share::Actor)
+                    }
+                    (None, Some(_)) if body.is_empty() => Ok(Share::Free),
+                    _ => cluster_usage.admit(Flow::Calls(id), body.len(), now).map(Share::Slot),
                 };
                 let share =
                     share.map_err(|retry_after| HandlerError::Overloaded { retry_after })?;
@@ -156,8 +161,10 @@ struct CallQuota {
 /// What a call holds of its cluster's quota.
 enum Share {
     Slot(#[expect(dead_code, reason = "released on drop")] Permit),
-    /// A call to an actor is only queued at first, and admitted later by `Hop::admit`.
+    /// A cast or a call to an actor is only queued at first, and admitted later by `Hop::admit`.
     Actor(ActorCall),
+    /// A request for a window runs nothing, and must not fail because casts wait for the quota.
+    Free,
 }
 
 impl Hop for BridgedCall {

@@ -37,8 +37,9 @@ pub struct Quota {
     /// Maximum number of concurrent calls, including streams. Defaults to 1024. Zero allows none.
     ///
     /// One method gets at most eight ninths, rounded up, of the slots that the others leave. One
-    /// actor gets an eighth of the quota, and its further calls wait at the bridge. Casts with
-    /// backpressure wait for a slot too. At most 4,096 calls or 64 MiB wait, and 1,024 per actor.
+    /// actor gets an eighth of the quota, and so do the casts to one method. Further ones wait at
+    /// the bridge, where a cast also waits for any other slot. At most 4,096 calls or 64 MiB wait,
+    /// and 1,024 per actor or method.
     pub calls: u32,
     /// Maximum bytes per second of arguments, results, stream items and events. Defaults to 100
     /// MiB.

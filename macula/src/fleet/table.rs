@@ -91,6 +91,11 @@ impl Leaf {
         self.channel.add_to_quota(bytes);
     }
 
+    /// How long the leaf must pause until it has half of the burst of its quota again.
+    pub fn quota_backlog(&self) -> std::time::Duration {
+        self.channel.quota_backlog()
+    }
+
     /// The hub's [`leaf_calls_per_second`](crate::Limits::leaf_calls_per_second).
     pub fn quota(&self) -> u32 {
         self.channel.quota_rate()

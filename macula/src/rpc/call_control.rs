@@ -15,6 +15,8 @@
 //! faulty server cannot keep it waiting. The trade-off is that an extension may arrive after the
 //! caller has timed out.
 
+mod cast;
+
 use std::fmt;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
@@ -107,6 +109,8 @@ struct CallLifecycle {
     task: Option<Waker>,
     /// When the call entered a queue, and when it left it. The latter is `None` while it is queued.
     wait: Option<(Instant, Option<Instant>)>,
+    /// Set for a cast.
+    cast_timeout: Option<Duration>,
 }
 
 impl CallControl {
@@ -135,6 +139,7 @@ impl CallControl {
             reply_tail: Vec::new(),
             task: None,
             wait: None,
+            cast_timeout: None,
         };
         Self(Arc::new(CallControlInner {
             initial_deadline: budget.deadline(),
@@ -159,7 +164,9 @@ impl CallControl {
         caller.id = id;
         caller.arrived_at = now;
         inner.initial_deadline = budget.deadline();
-        inner.state.lock().budget = budget;
+        let mut state = inner.state.lock();
+        state.budget = budget;
+        state.cast_timeout = None;
         *inner.flags.get_mut() = 0;
         true
     }
@@ -248,8 +255,12 @@ impl CallControl {
     }
 
     /// Cancels the call because its caller has left, and stops it unless it
-    /// [outlives its caller](Self::outlive_caller).
+    /// [outlives its caller](Self::outlive_caller). A cast needs no connection to its sender.
     pub fn abandon(&self) {
+        if self.0.caller.is_some() && self.is_cast() {
+            return;
+        }
+
         // One atomic step, so that a handler that starts concurrently sees it or is not stopped.
         let flags = self.set(CANCELLED);
         let runs_on = flags & (OUTLIVES_CALLER | HAS_STREAMS | FINISHED) == OUTLIVES_CALLER;
@@ -325,13 +336,6 @@ impl CallControl {
         Ok(granted)
     }
 
-    /// Lowers the time and the number of the extensions that are left to at most these.
-    pub fn limit_extensions(&self, time: Duration, extensions: u32) {
-        let budget = &mut self.change().budget;
-        let (time, extensions) = (budget.room().min(time), budget.extensions().min(extensions));
-        *budget = DeadlineBudget::new(budget.deadline(), time, extensions);
-    }
-
     /// Notes that the call is queued. Several waits count as one, from the start of the first.
     pub fn begin_wait(&self, since: Instant) {
         let mut state = self.change();
@@ -341,8 +345,10 @@ impl CallControl {
 
     /// Notes that the call leaves its queue.
     pub fn end_wait(&self) {
-        if let Some((_, end)) = &mut self.0.state.lock().wait {
-            *end = Some(Instant::now());
+        let mut state = self.0.state.lock();
+        if let Some((_, end)) = &mut state.wait {
+            let now = *end.insert(Instant::now());
+            self.restart_at(&mut state, now);
         }
     }
 
@@ -557,8 +563,9 @@ impl CallControl {
 
     /// Marks the call as finished if its deadline has passed, and returns whether it has passed.
     pub fn expire(&self) -> bool {
-        let state = self.0.state.lock();
-        let is_expired = Instant::now() >= state.budget.deadline();
+        let mut state = self.0.state.lock();
+        let now = Instant::now();
+        let is_expired = now >= self.renew(&mut state, now);
         if is_expired {
             self.set(FINISHED);
         }

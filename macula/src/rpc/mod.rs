@@ -39,7 +39,7 @@ pub use crate::wire::headers::fields::{Field, MAX_FIELDS_BYTES, MalformedField};
 pub use crate::wire::headers::{
     HeaderError, Headers, MAX_HEADER_VALUE_BYTES, MAX_HEADERS, MAX_HEADERS_BYTES,
 };
-pub use crate::wire_keys::{Reason, StreamLimit};
+pub use crate::wire_keys::{CastTerms, CastWindow, Reason, StreamLimit};
 pub use call_control::{CallControl, StopReason};
 pub use completion_queue::{CompletionQueue, RequestTemplate};
 pub use logic::call_counters::{CallCounts, is_nearly_expired};

@@ -9,6 +9,7 @@
 
 pub(crate) mod fields;
 
+use std::cell::RefCell;
 use std::fmt;
 use std::sync::Arc;
 
@@ -186,6 +187,9 @@ impl Headers {
     pub(crate) fn read(block: &[u8]) -> Option<Self> {
         let (fields, text) = match *block {
             [] => return None,
+            [0, length, 0, ref section @ ..] if section.len() == length.into() => {
+                return Self::read_fields(section);
+            }
             [0, low, high, ref rest @ ..] => {
                 let length = u16::from_le_bytes([low, high]).into();
                 rest.split_at_checked(length).filter(|(section, _)| fields::is_valid(section))?
@@ -207,6 +211,18 @@ impl Headers {
             last = key;
         }
         entries.0.is_empty().then(|| Self::from_sections(text.into(), fields))
+    }
+
+    /// Parses a short block without text. The casts of a burst have the same, and share one copy.
+    fn read_fields(section: &[u8]) -> Option<Self> {
+        thread_local!(static LAST: RefCell<Headers> = const { RefCell::new(Headers::new()) });
+        LAST.with_borrow_mut(|last| {
+            if last.is_blank() || last.field_section() != section {
+                *last =
+                    fields::is_valid(section).then(|| Self::from_sections("".into(), section))?;
+            }
+            Some(last.clone())
+        })
     }
 }
 

@@ -5,6 +5,7 @@
 #[path = "../support/builder.rs"]
 mod builder;
 mod connection_close;
+mod credits;
 mod dialled_peers;
 mod false_claims;
 mod fixture;

@@ -23,14 +23,13 @@ use macula::rpc::Headers;
 use macula::{IncidentCause, IncidentKind};
 use nebula_util::discard::Discard as _;
 use nebula_util::text::Safe;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
 use super::Key;
 use super::placement::claim::KeyClaim;
 use super::registry::{Actors, MailboxWaiter, WaitingCall, acquire_slot, not_hosted_here};
 use super::supervise::{Interruption, supervise};
 use super::turn::{ActiveActor, ActorKey, Turn};
-use super::waiting_cast::MIN_RETRY_DELAY;
 use crate::contract::fields::JobAttempt;
 use crate::serve::plugin::Refusal;
 
@@ -156,16 +155,9 @@ async fn load<T: Send + 'static>(
     let lock = KeyClaim { actors, id, key: key_text }.acquire().await?;
 
     // Stalled loaders must not take the slots of active actors, so methods share this gate only if
-    // the service sets `max_concurrent`. A cast with backpressure must not be rejected for
-    // overload, so it retries.
-    let _slot = loop {
-        match acquire_slot(&actors.gates.shared, &headers, deadline).await {
-            Err(Refusal::Overloaded { retry_after }) if has_backpressure => {
-                sleep(retry_after.max(MIN_RETRY_DELAY)).await;
-            }
-            slot => break slot?,
-        }
-    };
+    // the service sets `max_concurrent`. A cast must not be rejected for overload.
+    let shed_by = (!has_backpressure).then_some(deadline);
+    let _slot = acquire_slot(&actors.gates.shared, &headers, shed_by).await?;
 
     let token = lock.as_ref().map(|lock| lock.token());
     let key = ActorKey(Key::for_actor(Arc::clone(key_text), token, actors));

@@ -33,7 +33,6 @@ mod supervise;
 mod timer;
 pub(crate) mod turn;
 mod upkeep;
-mod waiting_cast;
 
 pub use client::{NoKey, OneObject, WithKey};
 pub use key::Key;

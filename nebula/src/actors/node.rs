@@ -161,8 +161,7 @@ impl Service {
     /// of the mailbox, it is rejected if less time is left than its method's mean run time or, once
     /// the actor is overloaded, its longest recent one. A call that is slower than all recent ones
     /// can still be interrupted. A call that times out while it waits fails with `Deadline` and
-    /// `Executed::No`. Timers and [casts](crate::Call::cast) are not rejected by their mailbox,
-    /// except for a cast through `client.within(&cx)`.
+    /// `Executed::No`. Timers and [casts](crate::Call::cast) are not rejected by their mailbox.
     #[inline]
     pub fn mailbox(self, calls: usize) -> Self {
         self.set_keyed("mailbox", |settings| settings.mailbox = calls)

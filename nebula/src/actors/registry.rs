@@ -26,7 +26,6 @@ use super::logic::peers::Member;
 use super::logic::table::{Arrival, Availability, Settings, Table};
 use super::plugin::HostContext;
 use super::turn::{ActiveActor, Turn};
-use super::waiting_cast::WaitingCast;
 use super::{Key, LeaveReason};
 use crate::actors::client::check_key;
 use crate::call::options::headers::actor_hash;
@@ -84,12 +83,13 @@ pub(super) struct WaitingCall {
     pub(super) deadline: Instant,
     /// The headers that nested calls inherit.
     pub(super) headers: Headers,
-    /// Whether this is a cast whose sender limits how many it sends, so that it is always queued.
+    /// Whether this is a cast. It has a credit, and so is always queued.
     pub(super) has_backpressure: bool,
 }
 
 impl WaitingCall {
-    fn new(cx: &Context, method: u16, has_backpressure: bool) -> Self {
+    fn new(cx: &Context, method: u16) -> Self {
+        let has_backpressure = cx.control().is_cast();
         let timeout = cx.remaining();
         let deadline = cx.deadline();
         Self { method, timeout, deadline, headers: cx.inherited_headers(), has_backpressure }
@@ -249,7 +249,6 @@ impl<T: Send + 'static> Actors<T> {
     ) -> Result<CallAdmission<T>, Refusal> {
         let key = check_key(cx.header(KEY_HEADER))?;
         let key = if self.is_single_actor { "" } else { key };
-        let cast = cx.unrecorded_headers().field().map(|terms| WaitingCast::new(cx, terms));
 
         // The table calls `waiter` only if the call must wait. That leaves the receiver of the
         // grant in `queued`.
@@ -257,7 +256,7 @@ impl<T: Send + 'static> Actors<T> {
         let mut arrive = |table: &mut ActorTable<T>| {
             let mut waiter = || {
                 let (sender, grant) = oneshot::channel();
-                let call = WaitingCall::new(cx, method, cast.is_some());
+                let call = WaitingCall::new(cx, method);
                 queued = Some((grant, call.clone()));
                 MailboxWaiter { sender, kind: WaiterKind::Call(call) }
             };
@@ -287,13 +286,12 @@ impl<T: Send + 'static> Actors<T> {
             (Arrival::Turn(id, actor), None) => {
                 let turn = Turn::new(Arc::clone(self), id, actor);
                 if let Some(slot) = gate.pass() {
-                    cast.inspect(WaitingCast::begin_method);
                     return Ok(CallAdmission::Admitted(turn, slot.keep()));
                 }
                 // Continue like a queued call whose grant has already arrived.
                 let granted: Grant<T> = Ok((turn, RunTime::default()));
                 let grant = std::future::ready(Ok(granted));
-                (grant.left_future(), WaitingCall::new(cx, method, cast.is_some()))
+                (grant.left_future(), WaitingCall::new(cx, method))
             }
             (Arrival::Turn(id, actor), Some((grant, call))) => {
                 // Releasing a turn without a usable actor starts the activation.
@@ -313,11 +311,7 @@ impl<T: Send + 'static> Actors<T> {
         // A closed channel means that the table has dropped the waiter, because the key is leaving this
         // node.
         let grant = grant.map(|granted| granted.unwrap_or_else(|_| Err(not_hosted_here())));
-        let gate = Arc::clone(gate);
-        Ok(CallAdmission::Queued(match cast {
-            Some(cast) => admit_cast(grant, gate, call, cast).boxed(),
-            None => admit_call(grant, gate, call).boxed(),
-        }))
+        Ok(CallAdmission::Queued(admit_call(grant, Arc::clone(gate), call).boxed()))
     }
 
     /// Waits for exclusive access to the key's current actor, if it has one.
@@ -335,34 +329,20 @@ impl<T: Send + 'static> Actors<T> {
     }
 }
 
-/// Waits for the turn and a slot. A cast is not rejected at its deadline, because its timeout starts
-/// with its method.
-async fn admit_cast<T: Send + 'static>(
-    grant: impl Future<Output = Grant<T>>,
-    gate: Arc<Gate>,
-    call: WaitingCall,
-    cast: WaitingCast,
-) -> Result<(Turn<T>, Permit), Refusal> {
-    let (mut turn, _) = cast.wait_for(grant).await??;
-    let slot = cast.wait_for_slot(&gate, &call.headers).await?;
-    cast.begin_method();
-    turn.method_start = Some((call.method, Instant::now()));
-    if turn.is_ready() { Ok((turn, slot)) } else { Err(not_hosted_here()) }
-}
-
-/// Waits for the turn and a slot, until shortly before the call's deadline.
+/// Waits for the turn and a slot: a call until shortly before its deadline, a cast without one.
 async fn admit_call<T: Send + 'static>(
     grant: impl Future<Output = Grant<T>>,
     gate: Arc<Gate>,
     call: WaitingCall,
 ) -> Result<(Turn<T>, Permit), Refusal> {
+    let deadline = (!call.has_backpressure).then_some(call.deadline);
     let admit = async {
         let (mut turn, run_time) = grant.await?;
-        let slot = acquire_slot(&gate, &call.headers, call.deadline).await?;
+        let slot = acquire_slot(&gate, &call.headers, deadline).await?;
 
         let now = Instant::now();
         let remaining = call.deadline.saturating_duration_since(now);
-        if !run_time.is_worth_starting(remaining, call.timeout) {
+        if deadline.is_some() && !run_time.is_worth_starting(remaining, call.timeout) {
             return Err(Refusal::Overloaded { retry_after: run_time.mean });
         }
 
@@ -371,18 +351,24 @@ async fn admit_call<T: Send + 'static>(
     };
 
     // The margin is 5 % of the timeout, up to `REJECTION_MARGIN`.
-    let reject_at = call.deadline - (call.timeout / 20).min(REJECTION_MARGIN);
+    let Some(deadline) = deadline else { return admit.await };
+    let reject_at = deadline - (call.timeout / 20).min(REJECTION_MARGIN);
     timeout_at(reject_at, admit).await.unwrap_or(Err(Refusal::Expired))
 }
 
-/// Waits for a slot of the service, in the priority of the call with these headers.
+/// Waits for a slot of the service, in the priority of the call with these headers. Without a
+/// deadline, the call is not shed.
 pub(super) async fn acquire_slot(
     gate: &Arc<Gate>,
     headers: &Headers,
-    deadline: Instant,
+    deadline: Option<Instant>,
 ) -> Result<Permit, Refusal> {
     let flow = Flow { priority: Priority::from_headers(headers), method: 0, caller: 0 };
-    let slot = match gate.admit(|| (flow, deadline.saturating_duration_since(Instant::now()))) {
+    let admission = match deadline {
+        Some(deadline) => gate.admit(|| (flow, deadline.saturating_duration_since(Instant::now()))),
+        None => gate.admit_without_shedding(),
+    };
+    let slot = match admission {
         Admission::Admitted(slot) => Ok(slot),
         Admission::Queued(slot) => slot.await,
         Admission::Rejected(retry_after) => Err(retry_after),

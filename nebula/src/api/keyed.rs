@@ -81,7 +81,7 @@
 //! from a method. Bridges deny a cycle through another cluster. A cycle through a spawned task is
 //! not detected, and fails at its deadline.
 //!
-//! Casts and background jobs form no cycle. A cast to an actor does not inherit its sender's
+//! Casts and background jobs form no cycle. A cast is not bound by its sender's
 //! deadline, so a chain of casts can continue indefinitely.
 //!
 //! # Plugins

@@ -32,7 +32,6 @@ tags! {
     22 => LoadReport,
     23 => KeepDeadline,
     24 => InheritedDeadline,
-    25 => CastTerms,
     26 => ProviderDigest,
     27 => KnownProviders,
     28 => Stored,
@@ -109,18 +108,6 @@ pub(crate) struct KeepDeadline;
 /// its extensions in advance.
 #[derive(Deserialize, Serialize)]
 pub(crate) struct InheritedDeadline;
-
-/// The limits of a cast that waits for its actor, which apply from the start of its method.
-///
-/// Every request has a deadline. So the sender allows the maximum number of deadline extensions,
-/// and the actor's node uses them to keep the cast alive in the mailbox.
-#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub(crate) struct CastTerms {
-    #[serde(with = "millis")]
-    pub(crate) timeout: Duration,
-    /// How often the method may extend its deadline.
-    pub(crate) extensions: u32,
-}
 
 /// In a call to all providers of a service that resynchronizes: a digest of those that the caller
 /// knows.
@@ -268,7 +255,7 @@ mod millis {
 #[cfg(test)]
 pub(crate) mod tests {
     use macula::directory::MAX_NODE_NAME_BYTES;
-    use macula::rpc::{Reason, StreamLimit};
+    use macula::rpc::{CastTerms, CastWindow, Reason, StreamLimit};
     use serde::de::DeserializeOwned;
 
     use super::*;
@@ -301,7 +288,7 @@ pub(crate) mod tests {
             headers.set_field(&WantsReport),
             headers.set_field(&KeepDeadline),
             headers.set_field(&InheritedDeadline),
-            headers.set_field(&CastTerms { timeout: Duration::MAX, extensions: u32::MAX }),
+            headers.set_field(&CastTerms { timeout_ms: !0, extensions: !0, flow: !0, window: !0 }),
             headers.set_field(&ProviderDigest(u64::MAX)),
             headers.set_field(&Stored { restarted_timeout: Some(Duration::MAX) }),
             headers.set_field(&JobAttempt { id: i64::MIN, attempt: !0, max_attempts: !0 }),
@@ -325,6 +312,7 @@ pub(crate) mod tests {
         let mut headers = Headers::new();
         let fits = [
             headers.set_field(&Reason::Unavailable("r".repeat(512))),
+            headers.set_field(&CastWindow(u16::MAX)),
             headers.set_field(&Encoding::Cbor),
             headers.set_field(&RunTime(u32::MAX)),
             headers.set_field(&LoadReport { calls: u32::MAX, is_congested: true }),
@@ -335,14 +323,14 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn cast_terms_are_whole_milliseconds_and_never_zero() {
-        let terms = |millis| CastTerms { timeout: Duration::from_millis(millis), extensions: 10 };
-        assert_eq!(forged::<{ CastTerms::TAG }>([5000_u32, 10]).field(), Some(terms(5000)));
-        assert_eq!(forged::<{ CastTerms::TAG }>([0_u32, 10]).field::<CastTerms>(), None);
+    fn durations_are_whole_milliseconds_and_never_zero() {
+        let millis = |headers: Headers| headers.field().map(|QueuedFor(time)| time.as_millis());
+        assert_eq!(millis(forged::<{ QueuedFor::TAG }>(5000_u32)), Some(5000));
+        assert_eq!(millis(forged::<{ QueuedFor::TAG }>(0_u32)), None);
 
         let mut headers = Headers::new();
-        headers.set_field(&CastTerms { timeout: Duration::from_nanos(1), extensions: 10 });
-        assert_eq!(headers.field(), Some(terms(1)));
+        headers.set_field(&QueuedFor(Duration::from_nanos(1)));
+        assert_eq!(millis(headers), Some(1));
     }
 
     #[test]

@@ -19,7 +19,8 @@ use macula::Mesh;
 use macula::fleet::{FORWARD, MULTICAST};
 use macula::rpc::admission::Gate;
 use macula::rpc::{
-    Answer, Handler, HandlerError, HandlerFuture, Incoming, Method, Service, StopReason,
+    Answer, CastTerms, CastWindow, Handler, HandlerError, HandlerFuture, Incoming, Method, Service,
+    StopReason,
 };
 use nebula_util::discard::Discard as _;
 
@@ -67,6 +68,8 @@ const METHODS: [(&str, u64, usize); 14] = [
     ("open", OPEN, 1024),
     ("close", CLOSE, 1 << 16),
 ];
+/// A window of casts is at most this fraction of the calls that a leaf may have in flight.
+const WINDOWS_PER_QUOTA: u32 = 4;
 const MAX_LEAF_LOOKUP_BYTES: usize = 64 << 10;
 /// The interval at which open streams are authorized again.
 const REAUTHORIZE_INTERVAL: Duration = Duration::from_secs(1);
@@ -275,11 +278,28 @@ impl Hub {
             }
         };
 
-        tokio::select! {
+        let terms = call.headers.field::<CastTerms>();
+        let mut answer = tokio::select! {
             biased;
-            result = self.forwarder.forward(call, next.key, &hop) => result,
-            error = until_denied, if has_streams => Err(error),
+            result = self.forwarder.forward(call, next.key, &hop) => result?,
+            error = until_denied, if has_streams => return Err(error),
+        };
+
+        // A leaf's casts keep within its quota, because the hub lowers their window and holds their
+        // credits back. Delaying the requests instead would let calls overtake them.
+        if let Some(terms) = terms
+            && let Some(leaf) = self.mesh.leaf(&sender)
+        {
+            if let Some(CastWindow(window)) = answer.headers.field() {
+                let limit = leaf.quota().div_ceil(WINDOWS_PER_QUOTA).try_into().unwrap_or(u16::MAX);
+                answer.headers.set_field(&CastWindow(window.min(limit)));
+            }
+            let backlog = leaf.quota_backlog();
+            if terms.window > 0 && !backlog.is_zero() {
+                sleep(backlog).await;
+            }
         }
+        Ok(answer)
     }
 }
 

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use macula::Mesh;
 use macula::identity::NodeId;
-use macula::rpc::{DeadlineBudget, StreamLimit};
+use macula::rpc::{CastTerms, DeadlineBudget, StreamLimit};
 use macula_selector::node;
 use nebula_util::text::Safe;
 use tokio::time::Instant;
@@ -32,7 +32,7 @@ use crate::call::plan::proxy::{
 };
 use crate::call::plan::{CallPlan, TargetFilter};
 use crate::call::reply::NodeRef;
-use crate::contract::fields::{CallHints, CastTerms};
+use crate::contract::fields::CallHints;
 use crate::contract::info::sticky_key::StickyKey;
 use crate::contract::wire_keys::KEY_HEADER;
 

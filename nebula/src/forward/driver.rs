@@ -84,7 +84,7 @@ impl ForwardedCall<'_> {
     /// Makes attempts until one replies, or none is in flight and no further target should be
     /// tried.
     pub(super) async fn run(&self) -> Result<Answer, RpcError> {
-        if self.ticket.is_some() {
+        if self.ticket.is_some() || self.is_cast {
             Box::pin(self.admit()).await?;
         }
 
@@ -169,7 +169,8 @@ impl<'a> Driver<'a> {
             self.racer.poll(call.mesh(), lease.deadline(), &mut self.route, call, attempts, cx);
 
         let progress = self.attempts.iter().map(|attempt| *attempt.progress.lock());
-        let is_stuck = call.hints.is_idempotent && self.racer.race().is_stuck(progress);
+        let reports_stalls = call.hints.is_idempotent || call.is_cast;
+        let is_stuck = reports_stalls && self.racer.race().is_stuck(progress);
         if step.is_pending() && self.is_stall_reported != is_stuck {
             // Tell the caller that a stall has begun or ended, so that it can race another proxy.
             self.is_stall_reported = is_stuck;

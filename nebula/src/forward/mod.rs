@@ -27,7 +27,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use macula::identity::NodeId;
-use macula::rpc::{Answer, HandlerError, Headers, Incoming, StopReason};
+use macula::rpc::{Answer, CastTerms, HandlerError, Headers, Incoming, StopReason};
 use tokio::time::Instant;
 
 use self::node_types::NodeTypes;
@@ -61,8 +61,8 @@ pub trait Hop: Send + Sync {
     fn targets(&self) -> &[Target];
     /// Says where a lost target was, such as "in cluster `hq`".
     fn location(&self, target: &Target) -> String;
-    /// Waits for the capacity to forward a call to an actor, after the earlier calls to that actor.
-    /// Without `may_wait`, it waits only for capacity that those calls hold.
+    /// Waits for the capacity to forward a cast, or a call to an actor after the earlier calls to
+    /// that actor. Only a cast `may_wait` for other capacity than that which those calls hold.
     ///
     /// # Errors
     ///
@@ -159,6 +159,7 @@ impl Forwarder {
 
         let call = ForwardedCall {
             ticket,
+            is_cast: CastTerms::is_cast(&call.headers),
             has_failed_activation: AtomicBool::new(false),
             forwarder: self,
             hop,
@@ -199,6 +200,7 @@ struct ForwardedCall<'a> {
     has_items: AtomicBool,
     /// For a call to an actor, its position among the same caller's calls to that actor.
     ticket: Option<Ticket>,
+    is_cast: bool,
     /// The actor's loader has failed, and would fail on another node too.
     has_failed_activation: AtomicBool,
 }

@@ -18,6 +18,7 @@ use macula::directory::standing::ResyncPhase;
 use macula::rpc::admission::Gate;
 use nebula_util::sync::Mutex;
 use tokio::sync::Notify;
+use tokio::time::Instant;
 
 use self::streams::OpenStreams;
 use super::admission::gates::{DEFAULT_CONCURRENT, DEFAULT_QUEUE, ServiceGates};
@@ -61,6 +62,8 @@ pub(crate) struct ServiceCore {
     is_withdrawn: AtomicBool,
     /// Set while the service is closed for the first readiness check of a started plugin.
     awaits_readiness: AtomicBool,
+    /// Set while a drain or a stop waits for the queued casts.
+    finishes_casts: AtomicBool,
     streams: Mutex<OpenStreams>,
     /// The phase to announce in the node's record. `None` unless a plugin has a `resync` hook.
     resync_phase: Mutex<Option<ResyncPhase>>,
@@ -240,6 +243,11 @@ impl ServedService {
             && self.method_load(method_index).1
     }
 
+    /// Grants no more credits to other nodes. Returns when the last cast on a granted one is due.
+    pub(crate) fn recall_credits(&self) -> Option<Instant> {
+        self.core.gates.all().filter_map(Gate::recall_credits).max()
+    }
+
     /// Turns off adaptive limits and fair load shedding.
     pub(crate) fn disable_overload_protection(&self) {
         self.core.gates.all().for_each(Gate::make_static);
@@ -292,6 +300,7 @@ impl ServiceCore {
             closed,
             is_withdrawn: AtomicBool::new(false),
             awaits_readiness: AtomicBool::new(false),
+            finishes_casts: AtomicBool::new(false),
             streams: Mutex::default(),
             resync_phase: Mutex::default(),
             closing: Notify::new(),

@@ -1,10 +1,12 @@
 //! Backpressure for casts to services without actors.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use nebula::call::Executed;
 use nebula::prelude::*;
 use nebula::testing::{Cluster, TestNode, ms};
 use tokio::time::{Instant, sleep, timeout};
@@ -17,9 +19,12 @@ trait Audit {
     async fn record(&self, work: Duration);
     #[api(max_concurrent = 1)]
     async fn record_serially(&self, work: Duration);
-    /// Casts to itself until `depth` is 0, twice on each level: directly, and from a task.
-    #[api(max_concurrent = 1, queue = 1000)]
-    async fn spread(&self, cx: &Context, depth: u32);
+    /// Casts to itself until `depth` is 0: in turn directly, and from a task.
+    #[api(max_concurrent = 1)]
+    async fn descend(&self, cx: &Context, depth: u32);
+    /// Casts to itself until that fails, and returns how often it has succeeded.
+    #[api(max_concurrent = 1)]
+    async fn flood(&self, is_first: bool) -> u32;
 }
 
 struct Log {
@@ -37,11 +42,30 @@ impl Audit for Log {
         self.record(work).await;
     }
 
-    async fn spread(&self, cx: &Context, depth: u32) {
-        let Some(depth) = depth.checked_sub(1) else { return self.record(ms(1)).await };
-        self.own.spread(depth).cast().await.unwrap();
+    async fn descend(&self, cx: &Context, depth: u32) {
+        self.records.fetch_add(1, SeqCst);
+        let Some(depth) = depth.checked_sub(1) else { return };
+        if depth % 2 == 0 {
+            return self.own.descend(depth).cast().await.unwrap();
+        }
         let own = self.own.within(cx);
-        tokio::spawn(async move { own.spread(depth).cast().await }).await.unwrap().unwrap();
+        tokio::spawn(async move { own.descend(depth).cast().await }).await.unwrap().unwrap();
+    }
+
+    async fn flood(&self, is_first: bool) -> u32 {
+        if !is_first {
+            return self.records.fetch_add(1, SeqCst);
+        }
+        let mut accepted = 0;
+        let error = loop {
+            match self.own.flood(false).cast().await {
+                Ok(()) => accepted += 1,
+                Err(error) => break error,
+            }
+        };
+        assert_matches!(error, CallError::Deadline(_));
+        assert_eq!(error.executed(), Executed::No);
+        accepted
     }
 }
 
@@ -76,7 +100,8 @@ async fn window_follows_the_declared_limit_of_a_slow_method() {
         for _ in 0..50 {
             AuditClient::new(node).record_serially(ms(2000)).cast().await.unwrap();
         }
-        sleep(ms(3000)).await;
+        // One cast runs, and one is queued.
+        sleep(ms(4500)).await;
         assert_eq!(records.swap(0, SeqCst), 50, "{}", node.name());
     }
 }
@@ -142,9 +167,18 @@ async fn window_shrinks_for_waiting_casts_when_providers_leave() {
 async fn handler_that_casts_to_its_own_method_does_not_deadlock() {
     let mut cluster = Cluster::new(1);
     let (server, records) = start_server(&mut cluster, "server").await;
-    AuditClient::new(&server).spread(7).cast().await.unwrap();
+    AuditClient::new(&server).descend(4999).cast().await.unwrap();
     sleep(ms(1000)).await;
-    assert_eq!(records.load(SeqCst), 128);
+    assert_eq!(records.load(SeqCst), 5000);
+}
+
+#[tokio::test(start_paused = true)]
+async fn cast_that_waits_for_its_own_handler_fails_as_not_run() {
+    let mut cluster = Cluster::new(1);
+    let (server, records) = start_server(&mut cluster, "server").await;
+    assert_eq!(AuditClient::new(&server).flood(true).await, Ok(2));
+    sleep(ms(100)).await;
+    assert_eq!(records.load(SeqCst), 2);
 }
 
 #[tokio::test(start_paused = true)]

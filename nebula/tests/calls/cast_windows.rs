@@ -1,4 +1,4 @@
-//! Each provider has its own window of casts, and the wait for a slot is bounded.
+//! Each provider has its own window of casts, and the wait for a credit is bounded.
 
 use std::assert_matches;
 use std::sync::Arc;
@@ -155,18 +155,18 @@ fn casts_with_a_preference_fill_the_window_of_each_provider() {
 }
 
 #[test]
-fn casts_leave_a_local_provider_that_hangs_but_hardly_one_that_is_busy() {
-    for (work_ms, elsewhere) in [(200, WINDOW / 4), (HUNG_MS, 2 * WINDOW)] {
-        run(1, async |mut cluster| {
-            let site = Site::start(&mut cluster, &[work_ms, HUNG_MS, HUNG_MS]).await;
-            let visits = VisitsClient::new(&site.servers[0].0);
-            for _ in 0..300 {
-                drop(timeout(ms(5), visits.record().cast()).await);
-            }
-            let started = site.started().await;
-            assert_eq!(started[1] + started[2], elsewhere, "{work_ms} ms: {started:?}");
-        });
-    }
+fn casts_leave_a_local_provider_only_when_it_has_no_credit() {
+    run(1, async |mut cluster| {
+        let site = Site::start(&mut cluster, &[HUNG_MS; 3]).await;
+        let visits = VisitsClient::new(&site.servers[0].0);
+        for _ in 0..WINDOW {
+            visits.record().cast().await.unwrap();
+        }
+        assert_eq!(site.started().await, [WINDOW, 0, 0]);
+
+        while timeout(SECOND, visits.record().cast()).await.is_ok() {}
+        assert_eq!(site.started().await, [WINDOW; 3]);
+    });
 }
 
 #[test]
@@ -203,7 +203,7 @@ fn waiting_casts_leave_a_provider_that_becomes_unresponsive() {
         for (result, waited) in join_all(casts).await {
             assert!(result.is_ok() && waited < SECOND, "{result:?} after {waited:?}");
         }
-        assert_eq!(site.started().await, [0, 400 - WINDOW]);
+        assert_eq!(site.started().await, [0, 400]);
     });
 }
 
@@ -234,7 +234,7 @@ async fn start_leaf(cluster: &mut Cluster) -> TestNode {
 }
 
 #[test]
-fn hung_provider_behind_a_hub_fills_only_half_of_the_window() {
+fn hung_provider_behind_a_hub_costs_only_its_own_credits() {
     run(1, async |mut cluster| {
         let site = Site::start(&mut cluster, &[HUNG_MS, 100, 100]).await;
         let leaf = start_leaf(&mut cluster).await;
@@ -245,22 +245,38 @@ fn hung_provider_behind_a_hub_fills_only_half_of_the_window() {
         }
         assert!(began.elapsed() < 3 * SECOND, "{:?}", began.elapsed());
         let started = site.started().await;
-        assert_eq!((started[0], started.iter().sum()), (WINDOW / 2, 200));
+        assert_eq!((started[0], started.iter().sum()), (WINDOW, 200));
     });
 }
 
 #[test]
-fn providers_behind_a_hub_share_a_window_unless_the_cast_names_one() {
+fn each_provider_behind_a_hub_grants_its_own_window() {
     run(1, async |mut cluster| {
         let site = Site::start(&mut cluster, &[HUNG_MS; 3]).await;
         let leaf = start_leaf(&mut cluster).await;
         let visits = VisitsClient::new(&leaf);
-        for _ in 0..WINDOW {
+        while timeout(SECOND, visits.record().cast()).await.is_ok() {}
+        assert_eq!(site.started().await, [WINDOW; 3]);
+    });
+}
+
+#[test]
+fn hub_paces_the_casts_of_a_leaf_to_its_quota() {
+    run(1, async |mut cluster| {
+        let site = Site::start(&mut cluster, &[1]).await;
+        let leaf = start_leaf(&mut cluster).await;
+        let visits = VisitsClient::new(&leaf);
+        let began = Instant::now();
+        for number in 1..=2000 {
             visits.record().cast().await.unwrap();
+            if number % 500 == 0 {
+                visits.record().await.expect("casts must leave quota for calls");
+            }
         }
-        timeout(SECOND, visits.record().cast()).await.unwrap_err();
-        timeout(SECOND, visits.record().to("db-0").cast()).await.unwrap().unwrap();
-        assert_eq!(site.started().await.iter().sum::<usize>(), WINDOW + 1);
+
+        // The default quota is 200 calls per second.
+        assert!((8 * SECOND..12 * SECOND).contains(&began.elapsed()), "{:?}", began.elapsed());
+        assert_eq!((site.started().await, leaf.cast_counts().failed), (vec![2004], 0));
     });
 }
 
@@ -278,7 +294,8 @@ fn casts_to_a_hung_receiver_wait_for_one_timeout() {
             assert!(waits.iter().all(|wait| *wait < ms(5200)), "{:?}", waits.iter().max());
 
             let errors = Vec::from_iter(results.into_iter().filter_map(Result::err));
-            assert!(errors.iter().all(|it| matches!(it, CallError::Overloaded { .. })));
+            assert!(errors.iter().all(|error| error.executed() == Executed::No));
+            assert!(errors.iter().any(|error| matches!(error, CallError::Overloaded { .. })));
             assert!(errors[0].to_string().contains("did not run"), "{}", errors[0]);
             assert_eq!(site.started().await, [300 - errors.len()]);
             site.servers[0].1.started.store(0, SeqCst);
@@ -338,7 +355,8 @@ fn waiting_casts_pick_again_if_their_node_stops_or_crashes() {
             let ((results, waited), ()) = tokio::join!(timed(join_all(casts)), stop);
             assert_eq!(results, vec![Ok(()); 300]);
             assert!(waited < 4 * SECOND, "{waited:?}");
-            assert_eq!(site.started().await, [2 * WINDOW, 300 - 2 * WINDOW]);
+            // The first provider has doubled its window after the first round.
+            assert_eq!(site.started().await, [3 * WINDOW, 300 - 3 * WINDOW]);
         });
     }
 }
@@ -398,7 +416,7 @@ fn casts_with_pick_wait_only_for_the_picked_node() {
         for _ in 0..WINDOW {
             cast(sel!(&first)).await.unwrap();
         }
-        assert_eq!(timed(cast(sel!(&other))).await, (Ok(()), Duration::ZERO));
+        timeout(ms(50), cast(sel!(&other))).await.unwrap().unwrap();
     });
 }
 
@@ -422,19 +440,21 @@ fn casts_that_wait_for_a_hung_provider_drain_into_one_that_joins() {
 
 #[test]
 fn timeout_and_no_wait_bound_the_wait_for_any_window() {
-    run(1, async |mut cluster| {
-        let site = Site::start(&mut cluster, &[HUNG_MS]).await;
-        for node in [&site.web, &site.servers[0].0] {
+    for is_local in [false, true] {
+        run(1, async |mut cluster| {
+            let site = Site::start(&mut cluster, &[HUNG_MS]).await;
+            let node = if is_local { &site.servers[0].0 } else { &site.web };
             let cast = async |window, options: fn(Options) -> Options| {
                 let visits = VisitsClient::new(node).with(options);
                 match window {
                     "provider" => visits.record().cast().await,
-                    "explicit" => visits.record().cast().max_in_flight(WINDOW).await,
+                    "explicit" => visits.record().cast().max_in_flight(4).await,
                     _ => VisitorClient::new(node).with(options).key("ada").greet().cast().await,
                 }
             };
-            for window in ["provider", "explicit", "actor"] {
-                for _ in 0..WINDOW {
+            for (window, credits) in [("explicit", 4), ("provider", WINDOW - 4), ("actor", WINDOW)]
+            {
+                for _ in 0..credits {
                     cast(window, Options::no_wait).await.unwrap();
                 }
 
@@ -448,8 +468,8 @@ fn timeout_and_no_wait_bound_the_wait_for_any_window() {
                 assert_matches!(error, CallError::Deadline(_), "{window}: {error}");
                 assert_eq!((error.executed(), waited), (Executed::No, ms(250)));
             }
-        }
-    });
+        });
+    }
 }
 
 #[test]
@@ -471,7 +491,7 @@ fn casts_wait_for_a_handler_that_extends_its_deadline() {
         let visits = VisitsClient::new(&site.web);
         let results = join_all((0..3).map(|_| visits.export().cast().into_future())).await;
         assert_eq!(results, [Ok(()), Ok(()), Ok(())]);
-        sleep(16 * SECOND).await;
+        sleep(31 * SECOND).await;
         assert_eq!(site.web.cast_counts().answered, 3);
     });
 }
@@ -484,10 +504,10 @@ fn dropped_waiters_keep_no_slot_and_a_shutdown_ends_the_others() {
         let burst = |count| join_all((0..count).map(|_| visits.record().cast().into_future()));
         timeout(ms(1500), burst(200)).await.unwrap_err();
         sleep(SECOND).await;
-        timeout(ms(1), burst(WINDOW)).await.unwrap();
+        timeout(ms(50), burst(WINDOW)).await.unwrap();
 
-        // These would take 62 s.
-        let ((results, waited), _) = tokio::join!(timed(burst(2000)), cluster.shutdown(&site.web));
+        // These would take over 30 s.
+        let ((results, waited), _) = tokio::join!(timed(burst(8000)), cluster.shutdown(&site.web));
         assert!(waited < 30 * SECOND, "{waited:?}");
         let errors = Vec::from_iter(results.into_iter().filter_map(Result::err));
         assert!(errors.len() > 1000, "{}", errors.len());

@@ -2,6 +2,7 @@
 
 mod by_name;
 mod cast_backpressure;
+mod cast_credits;
 mod cast_windows;
 mod discovery;
 mod failures;

@@ -241,8 +241,8 @@ async fn casts_of_a_leaf_to_its_own_service_wait_for_their_window() {
         for _ in 0..200 {
             till.run(ms(10)).to(leaf.id()).cast().await.unwrap();
         }
-        // The window has 32 slots.
-        assert!((ms(100)..ms(200)).contains(&began.elapsed()), "{:?}", began.elapsed());
+        // The window starts at 32 casts, and doubles with each round.
+        assert!((ms(25)..ms(60)).contains(&began.elapsed()), "{:?}", began.elapsed());
         sleep(SECOND).await;
         assert_eq!(fleet.take_runs(), [("till-1".to_owned(), 400)].into());
     }

@@ -19,6 +19,7 @@
 //! deadline is about to expire.
 
 mod adaptive;
+mod credits;
 mod decision;
 mod fair_queue;
 mod flow;
@@ -37,6 +38,8 @@ use futures_util::FutureExt;
 use nebula_util::sync::Mutex;
 use tokio::time::Instant;
 
+use self::credits::Ledger;
+pub use self::credits::{CREDIT_LEASE, CastCapacity};
 pub use self::decision::Admission;
 pub use self::flow::{Flow, Priority};
 use self::hold_time::MeanHoldTime;
@@ -73,6 +76,7 @@ pub struct Gate {
     is_static: AtomicBool,
     /// The header whose value identifies the caller for fair shedding, instead of the calling node.
     fairness_header: OnceLock<Box<str>>,
+    ledger: Mutex<Ledger>,
 }
 
 impl Gate {
@@ -118,6 +122,7 @@ impl Gate {
             limits: None,
             is_static: AtomicBool::new(false),
             fairness_header: OnceLock::new(),
+            ledger: Mutex::new(Ledger::new(CastCapacity::Unknown)),
         }
     }
 
@@ -172,6 +177,25 @@ impl Gate {
         })
     }
 
+    /// Requests a slot for a call that is neither rejected nor evicted. The caller must bound the
+    /// number of such calls.
+    pub fn admit_without_shedding(self: &Arc<Self>) -> Admission {
+        if let Some(pass) = self.pass() {
+            return Admission::Admitted(pass.keep());
+        }
+
+        let gate = Arc::clone(self);
+        Admission::Queued(Box::pin(async move { gate.reserve().await?.enter_outer().await }))
+    }
+
+    /// Waits for a slot in this gate, however long its queue is.
+    async fn reserve(self: &Arc<Self>) -> Result<ReservedSlot, Duration> {
+        let QueueOutcome::Queued(entry_id, grant) = self.acquire_or_force_enqueue() else {
+            return Ok(ReservedSlot::new(self));
+        };
+        QueuedCall { gate: Arc::clone(self), entry_id, grant }.grant().await
+    }
+
     /// Applies the method's adaptive limit, and then requests a slot.
     #[cold]
     fn enter_limited(
@@ -224,17 +248,7 @@ impl Gate {
             QueueOutcome::Full => return Admission::Rejected(self.retry_after()),
         };
 
-        Admission::Queued(Box::pin(async move {
-            let slot = waiting.grant().await?;
-            // A call that has queued here may always queue in the outer gate: see `within`.
-            if let Some(outer) = &slot.gate.outer
-                && let QueueOutcome::Queued(entry_id, grant) = outer.acquire_or_force_enqueue()
-            {
-                // The permit releases the slots of both gates, so the outer slot's guard must not.
-                QueuedCall { gate: Arc::clone(outer), entry_id, grant }.grant().await?.disarm();
-            }
-            Ok(slot.permit())
-        }))
+        Admission::Queued(Box::pin(async move { waiting.grant().await?.enter_outer().await }))
     }
 
     /// Takes a slot in this gate and the outer gate if both have one free, and otherwise does

@@ -8,9 +8,10 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::adaptive::Outcome;
+use super::credits::CastId;
 use super::method_limits::Observation;
 use super::{Gate, SAMPLED_FROM};
-use crate::rpc::CallControl;
+use crate::rpc::{CallControl, CastWindow};
 
 /// With at least this many calls running, an adaptive gate observes every call whose handler waits.
 /// Below this threshold, only sampled calls are observed, because overload needs concurrency.
@@ -21,12 +22,14 @@ pub struct Permit {
     gate: Arc<Gate>,
     started_at: Option<Instant>,
     pub(super) observation: Option<Observation>,
+    /// Set for a cast until it succeeds. No adaptive limit observes a cast.
+    pub(super) cast: Option<CastId>,
 }
 
 impl Permit {
     pub(super) fn new(gate: Arc<Gate>) -> Self {
         let started_at = sampled(gate.slots.acquisitions());
-        Self { gate, started_at, observation: None }
+        Self { gate, started_at, observation: None, cast: None }
     }
 
     /// Lets an [adaptive](Gate::adaptive) gate measure this call of `method`. Call it when the
@@ -47,6 +50,7 @@ impl Permit {
         if let Some(limits) = &self.gate.limits
             && (self.started_at.is_some() || self.gate.running() >= OBSERVE_ALL_FROM)
             && self.observation.is_none()
+            && self.cast.is_none()
             && !self.gate.is_static()
         {
             self.observation = Some(limits.observe(method, call.deadline(), now()));
@@ -71,16 +75,21 @@ impl Permit {
         self.complete_at(Instant::now);
     }
 
+    /// Returns the new window of a cast's sender.
     #[inline]
-    pub(crate) fn complete_at(&mut self, now: impl FnOnce() -> Instant) {
+    pub(crate) fn complete_at(&mut self, now: impl Fn() -> Instant) -> Option<CastWindow> {
         if let Some(observation) = &mut self.observation {
             observation.end(Outcome::Completed, now());
         }
+        self.gate.complete_cast(self.cast.take()?, now())
     }
 }
 
 impl Drop for Permit {
     fn drop(&mut self) {
+        if let Some(id) = self.cast {
+            self.gate.fail_cast(id);
+        }
         self.gate.leave(self.started_at);
     }
 }
@@ -113,7 +122,8 @@ impl<'g> Pass<'g> {
     /// Converts the pass into an owned permit for the same slot.
     pub fn keep(mut self) -> Permit {
         self.is_disarmed = true;
-        Permit { gate: Arc::clone(self.gate), started_at: self.started_at, observation: None }
+        let gate = Arc::clone(self.gate);
+        Permit { gate, started_at: self.started_at, observation: None, cast: None }
     }
 }
 
@@ -161,6 +171,15 @@ pub(super) struct ReservedSlot {
 impl ReservedSlot {
     pub(super) fn new(gate: &Arc<Gate>) -> Self {
         Self { gate: Arc::clone(gate), is_disarmed: false }
+    }
+
+    /// Waits for a slot in the outer gate, where a call that has queued may always queue too.
+    pub(super) async fn enter_outer(self) -> Result<Permit, Duration> {
+        if let Some(outer) = &self.gate.outer {
+            // The permit releases the slots of both gates, so the outer slot's guard must not.
+            outer.reserve().await?.disarm();
+        }
+        Ok(self.permit())
     }
 
     /// Converts this slot, and an already acquired slot in the outer gate, into a permit.

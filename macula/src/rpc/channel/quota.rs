@@ -126,6 +126,12 @@ impl Channel {
         self.server.limits.leaf_calls_per_second
     }
 
+    /// How long the leaf must pause until it has half of its burst again.
+    pub(crate) fn quota_backlog(&self) -> Duration {
+        let debt = self.quota.get().map(|quota| quota.calls.lock().debt(Instant::now()));
+        debt.unwrap_or_default().saturating_sub(BURST / 2)
+    }
+
     /// Charges this many more bytes to the call rate. That cannot fail, but may reject later calls.
     pub(crate) fn add_to_quota(&self, bytes: usize) {
         if let Some(quota) = self.quota.get() {

@@ -5,18 +5,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use futures_util::{FutureExt, TryFutureExt as _};
 use tokio::time::{Instant, sleep_until};
 
 use super::binding::Binding;
 use super::error_reply::handler_error_reply;
 use super::worker::Worker;
+use crate::identity::NodeId;
 use crate::limits::{LANE_THRESHOLD, MAX_TIME_LEFT};
 use crate::rpc::admission::{Admission, Permit};
 use crate::rpc::channel::Channel;
 use crate::rpc::signed::DELIVER;
-use crate::rpc::{Answer, Caller, DeadlineBudget, HandlerError, Incoming, Method, Origin};
+use crate::rpc::{
+    Answer, Caller, CastTerms, CastWindow, DeadlineBudget, HandlerError, Incoming, Method, Origin,
+};
 use crate::transport::link::ProtocolViolation;
 use crate::wire::{Message, ReplyStatus};
 
@@ -62,7 +65,7 @@ impl Channel {
             remaining,
             extension_budget,
             extensions,
-            headers,
+            mut headers,
             mut body,
         } = request
         else {
@@ -92,6 +95,11 @@ impl Channel {
             },
         };
 
+        // A hub or a bridge passes the terms of a cast on.
+        let cast =
+            if worker.binding.is_forwarded { None } else { headers.take_field::<CastTerms>() };
+        let lease = worker.begin(id, cast.map_or(budget, |terms| terms.budget(*now)), *now, self);
+
         // The flow groups calls for fair load shedding. A prefix of its id identifies the caller.
         let method = worker.binding.method();
         let flow = || {
@@ -99,7 +107,15 @@ impl Channel {
             (method.gate.flow(wire_id, u64::from_le_bytes(node), &headers), remaining)
         };
         let checked = self.check_request(&worker.binding, body.len(), remaining);
-        let admitted = checked.and_then(|()| match method.gate.admit(flow) {
+        if let Some(terms) = cast.filter(|terms| terms.window == 0 && checked.is_ok()) {
+            return self.grant_window(id, method, caller, terms);
+        }
+
+        let admit = || match cast {
+            None => method.gate.admit(flow),
+            Some(terms) => method.gate.admit_cast(Some(caller), terms, &lease, *now),
+        };
+        let admitted = checked.and_then(|()| match admit() {
             Admission::Admitted(permit) => Ok(Ok(permit)),
             Admission::Queued(grant) => Ok(Err(grant)),
             Admission::Rejected(retry_after) => {
@@ -127,13 +143,35 @@ impl Channel {
         if admitted.is_err() && body.len() <= LANE_THRESHOLD {
             body = Bytes::copy_from_slice(&body);
         }
-        let lease = worker.begin(id, budget, *now, self);
         let caller = Caller { node: caller };
         let call = Incoming { method: worker.binding.index, key, body, headers, caller, lease };
         match admitted {
             Ok(permit) => worker.start(self, call, permit, now),
+            // A queued cast has no deadline, and a draining node still runs it.
+            Err(grant) if cast.is_some() => {
+                let evicted = |retry_after| ReplyStatus::Overloaded { retry_after };
+                worker.queue(self, call, grant.map_err(evicted).boxed(), *now)
+            }
             Err(grant) => worker.queue(self, call, self.limit_wait(grant, deadline), *now),
         }
+    }
+
+    /// Answers a request for a window of casts.
+    #[cold]
+    fn grant_window(
+        &self,
+        id: u64,
+        method: &Method,
+        caller: NodeId,
+        terms: CastTerms,
+    ) -> Result<(), ProtocolViolation> {
+        let mut answer = Answer::default();
+        let window = method.gate.grant_window(Some(caller), terms, Instant::now());
+        if window == 0 {
+            return self.reject(id, Some(method), ReplyStatus::Draining, answer);
+        }
+        answer.headers.set_field(&CastWindow(window));
+        self.link.answer(&answer.reply(id, self.server.load(), ReplyStatus::Done))
     }
 
     /// The checks that differ between the requests of a binding, apart from its gate.

@@ -205,7 +205,11 @@ impl IncomingCalls {
         let has_left =
             books.is_closed || (has_dedicated_stream(call.id) && books.take_early(call.id));
         let abandoned = has_left.then(|| call.control.clone());
-        books.running.insert(index, call);
+        if is_newest {
+            books.running.push_back(call);
+        } else {
+            books.running.insert(index, call);
+        }
         drop(books);
         abandoned.inspect(CallControl::abandon);
         Ok(timer)
@@ -231,7 +235,7 @@ impl IncomingCalls {
         if books.next_deadline.take_if(|deadline| *deadline <= now).is_some() {
             for RunningCall { control, .. } in &books.running {
                 // Read under the call's lock, so that no concurrent extension is missed.
-                match control.budget().deadline() {
+                match control.renewed_deadline(now) {
                     deadline if deadline <= now => due.push(control.clone()),
                     deadline => {
                         books.next_deadline =

@@ -34,9 +34,11 @@ impl Worker {
         let (headers, mut tail) = self.call.control.end_with_tail();
         let limit = channel.server.limits.max_body;
         let (status, answer) = match ending {
-            Ending::Returned(Ok(answer)) if answer.body.len() + total_len(&tail) <= limit => {
-                if let Some(permit) = &mut self.call.permit {
-                    permit.complete_at(|| now);
+            Ending::Returned(Ok(mut answer)) if answer.body.len() + total_len(&tail) <= limit => {
+                if let Some(permit) = &mut self.call.permit
+                    && let Some(window) = permit.complete_at(|| now)
+                {
+                    answer.headers.set_field(&window);
                 }
                 self.binding.method().counters.record(now - self.call.started_at, false);
                 (ReplyStatus::Done, answer)

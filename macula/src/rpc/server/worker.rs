@@ -238,6 +238,7 @@ impl Worker {
                 }
                 return Poll::Pending;
             }
+            Poll::Pending if now < call.control.renewed_deadline(now) => return Poll::Pending,
             Poll::Pending if !has_started => Ending::Rejected(ReplyStatus::Expired),
             // A forwarder's own request has the same deadline, and tells it more.
             Poll::Pending if !binding.is_forwarded && call.control.expire() => Ending::Expired,

@@ -17,7 +17,7 @@ use std::time::Duration;
 use macula::Mesh;
 use macula::identity::NodeId;
 pub use macula::rpc::admission::Gate;
-pub use macula::rpc::{Handler, HandlerError, HandlerFuture, Incoming, Method, Service};
+pub use macula::rpc::{CastTerms, Handler, HandlerError, HandlerFuture, Incoming, Method, Service};
 pub use macula::{HeldServices, ServeError};
 pub use nebula_util::fnv::method_id;
 

@@ -16,6 +16,7 @@ use super::settings::NodeSettings;
 use crate::bootstrap::features::install;
 use crate::call::background::BackgroundCalls;
 use crate::call::plan::calling_node::{CallingNode, NodeCallDefaults};
+use crate::call::plan::credits::Windows;
 use crate::call::plan::history::MethodHistories;
 use crate::call::plan::proxy::Proxies;
 use crate::call::plan::routing::RoutingTable;
@@ -199,7 +200,7 @@ impl NodeParts {
             background: BackgroundCalls::new(Handle::current()),
             stragglers: Arc::default(),
             signature_changes: Default::default(),
-            cast_windows: Arc::default(),
+            cast_windows: Windows::default(),
             sequencer: Arc::default(),
             defaults,
             encodes_local_calls: settings.encode_local_calls,

@@ -18,7 +18,7 @@ use futures_util::future::{JoinAll, join, join_all};
 use nebula_util::discard::Discard as _;
 use nebula_util::wait::deadline_after;
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::contract::error::{Error, Result};
 use crate::contract::info::{
@@ -91,6 +91,18 @@ async fn hand_over(node: &Node, checks: &mut Vec<FinalCheck>) -> Duration {
     let grace = node.server().grace;
     let started_at = Instant::now();
     node.server().admitted.close();
+
+    // The services stay open for the casts whose credits they have granted. Actors that have another
+    // node move there instead, and their casts follow them.
+    let mut services = node.slots(is_application_service);
+    services.retain(|served| {
+        let info = served.info();
+        !info.is_keyed() || node.cluster().instances(info.service_name()).len() < 2
+    });
+    let last_cast = services.iter().filter_map(|served| served.recall_credits()).max();
+    if let Some(due) = last_cast.filter(|due| *due > started_at) {
+        sleep((due - started_at).min(grace / 2)).await;
+    }
 
     checks.extend(final_checks(node.stage(Stage::HandOver { grace }).await));
     let grace_left = grace.saturating_sub(started_at.elapsed()).max(MIN_GRACE_LEFT.min(grace));

@@ -83,7 +83,7 @@ impl LocalAttempt {
             LocalStart::Running(call, _) => call.control(),
             _ => None,
         };
-        let control = control.unwrap_or_else(|| CallControl::new(plan.time_budget));
+        let control = control.unwrap_or_else(|| CallControl::new(plan.local_budget()));
         let deadline = DeadlineWatch {
             control: control.clone(),
             caller_cancellation: plan.cancellation.clone(),

@@ -154,13 +154,18 @@ impl UnadmittedCall {
 
     /// Waits for a permit to run the method.
     async fn admit(&mut self, deadline: &DeadlineWatch) -> Result<Permit, Box<Failure>> {
+        let cast = self.headers.take_field();
         let gate = self.served.gate(self.method_index);
         // The gate's fair queue needs the call's flow, and the time that the call has left.
         let describe_call = || {
             let remaining = self.time_budget.deadline().saturating_duration_since(Instant::now());
             (gate.flow(self.method.wire_id(), LOCAL_CALLER, &self.headers), remaining)
         };
-        let decision = match gate.admit(describe_call) {
+        let admission = match cast {
+            Some(terms) => gate.admit_cast(None, terms, &deadline.control, Instant::now()),
+            None => gate.admit(describe_call),
+        };
+        let decision = match admission {
             Admission::Admitted(permit) => Ok(permit),
             Admission::Queued(queued) => tokio::select! {
                 // If the permit races with expiry or cancellation, the permit loses.
@@ -196,6 +201,7 @@ impl UnadmittedCall {
         }
 
         // The service may have been closed as idle after the lookup, before this permit was taken.
-        if self.is_rejected() { Err(RpcError::Draining.into()) } else { Ok(permit) }
+        let may_start = !self.is_rejected() || (cast.is_some() && self.served.runs_queued_casts());
+        if may_start { Ok(permit) } else { Err(RpcError::Draining.into()) }
     }
 }

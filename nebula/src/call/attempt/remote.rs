@@ -35,11 +35,10 @@ use crate::call::encoding::encoded_args::Arguments;
 use crate::call::error::attempt::Outcome as Cause;
 use crate::call::outcome::counters;
 use crate::call::outcome::failed::{FailedAttempt, FailureContext};
-use crate::call::plan::CallPlan;
 use crate::call::plan::calling_node::{CallingNode, enter};
 use crate::call::plan::history::MethodHistory;
 use crate::call::plan::observe::record_attempt;
-use crate::call::plan::tracked;
+use crate::call::plan::{CallPlan, CastStep, tracked};
 use crate::call::reply::NodeRef;
 use crate::call::routing::health::Ticket;
 use crate::call::routing::outcome::Outcome;
@@ -125,7 +124,9 @@ impl RemoteAttempt {
         began: Instant,
         response: ResponseFuture,
     ) -> Self {
-        record_attempt(&target.name);
+        if plan.cast != Some(CastStep::Ask) {
+            record_attempt(&target.name);
+        }
 
         // The node's load matters only to a call that could go elsewhere.
         let may_request_load =
@@ -173,7 +174,17 @@ impl RemoteAttempt {
         });
         terms.encoding = negotiated.unwrap_or(terms.encoding);
 
-        let mut attempt = Self::new(plan, target, terms, began, ResponseFuture::default());
+        // The node's load matters only to a call that could go elsewhere.
+        let may_request_load =
+            has_alternative && plan.gets_load_reports() && !plan.policy.is_pinned();
+        let ticket = Ticket::remote(began, plan.counts_for_error_rate(), may_request_load);
+
+        // If the proxy fans the call out, the attempt says nothing about its provider.
+        let is_delegated = plan.via.route.as_ref().is_some_and(|route| route.fans_out());
+        let router = plan.router().filter(|_| !is_delegated);
+        let ticket = router.map(|router| router.begin(&target.id, ticket));
+
+        let mut attempt = Self::new(plan, target, terms, began, ticket, ResponseFuture::default());
         let is_sampled =
             || history.is_some_and(|history| history.router.batcher.requests_run_time());
         attempt.terms.requests_run_time =
@@ -217,7 +228,8 @@ impl RemoteAttempt {
         }
         let response =
             local_node.mesh.send_queued(&target.id, &mut request.template, queue, index)?;
-        Some(Self::new(plan, target, request.terms, request.began, response))
+        let ticket = plan.router().map(|router| router.begin_multicast(&target.id, request.ticket));
+        Some(Self::new(plan, target, request.terms, request.ticket.began, ticket, response))
     }
 
     #[inline]
@@ -230,7 +242,8 @@ impl RemoteAttempt {
     ) -> Poll<AttemptResult> {
         match self.take_plain_reply() {
             Some((body, at)) => {
-                Poll::Ready(self.finish_plain(&body, at, local_node, plan, args.payload))
+                let finished = self.finish_plain(&body, at, local_node, plan, args.payload);
+                Poll::Ready(finished.map(|_| rpc::Headers::new()))
             }
             None => self.poll_response(local_node, plan, args, cx),
         }

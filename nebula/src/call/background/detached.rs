@@ -30,7 +30,7 @@ pub(super) type DetachedCalls = Mutex<Option<Slab<Waker>>>;
 type Owner = dyn AsRef<BackgroundCalls> + Send + Sync;
 
 /// The `Option` is taken when the call finishes or moves to a task.
-struct Detached<C>(Mutex<Option<Running<C>>>);
+pub(crate) struct Detached<C>(Mutex<Option<Running<C>>>);
 
 struct Running<C> {
     call: C,
@@ -47,20 +47,30 @@ where
     C: Detachable,
     N: AsRef<BackgroundCalls> + Send + Sync + 'static,
 {
-    let detached = Arc::new(Detached(Mutex::new(None)));
-    let waker = Waker::from(Arc::clone(&detached));
+    Detached::new().run(call, local_node);
+}
 
-    // Locked first, so that a concurrent stop finds the call.
-    let mut state = detached.0.lock();
-    let background = (*local_node).as_ref();
-    let key = background.detached.lock().as_mut().map(|calls| calls.insert(waker));
-    let Some(key) = key else { return };
-    let _running = background.tasks.token();
-    *state = Some(Running { call, local_node, key, _running });
-    drop(state);
+impl<C: Detachable> Detached<C> {
+    /// Creates the waker of a call that is polled before it is [detached](Self::run).
+    pub(crate) fn new() -> Arc<Self> {
+        Arc::new(Self(Mutex::new(None)))
+    }
 
-    // The first wake registers the waker.
-    detached.wake();
+    pub(crate) fn run(self: Arc<Self>, call: C, local_node: Arc<Owner>) {
+        let waker = Waker::from(Arc::clone(&self));
+
+        // Locked first, so that a concurrent stop finds the call.
+        let mut state = self.0.lock();
+        let background = (*local_node).as_ref();
+        let key = background.detached.lock().as_mut().map(|calls| calls.insert(waker));
+        let Some(key) = key else { return };
+        let _running = background.tasks.token();
+        *state = Some(Running { call, local_node, key, _running });
+        drop(state);
+
+        // The first wake registers the waker, or makes up for an earlier one.
+        self.wake();
+    }
 }
 
 impl<C: Detachable> Wake for Detached<C> {

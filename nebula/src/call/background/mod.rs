@@ -67,7 +67,7 @@ impl BackgroundCalls {
     }
 
     #[inline]
-    fn has_stopped(&self) -> bool {
+    pub(crate) fn has_stopped(&self) -> bool {
         self.has_stopped.load(Relaxed)
     }
 
@@ -121,12 +121,12 @@ impl BackgroundCalls {
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct CastCounts {
-    /// Calls that were accepted, queued or handed to a connection.
+    /// Casts that have returned `Ok`.
     pub begun: u64,
     /// The subset of `begun` that the method answered, with a value or an application error.
     pub answered: u64,
-    /// The subset of `begun` that got no answer: rejected, lost, panicked, timed out, or cancelled
-    /// when the node stopped.
+    /// The subset of `begun` that got no answer: lost with a node or a connection, denied by a
+    /// plugin, panicked, timed out, or cancelled when the node stopped.
     pub failed: u64,
 }
 
@@ -185,7 +185,7 @@ impl CastCountGuard {
     }
 
     /// Counts the result of the call.
-    pub(crate) fn finish(mut self, result: Result<(), CallError>) {
+    pub(crate) fn finish(&mut self, result: Result<(), CallError>) {
         let Err(error) = result else {
             self.is_in_flight = false;
             if let Some(counts) = &self.counts {

@@ -1,53 +1,49 @@
 //! Casts: fire-and-forget calls.
 //!
-//! Candidate nodes are resolved first, as for any other call. A spawned task then makes the call,
-//! and reports after its first poll whether the call has started.
+//! The caller waits for a [credit](crate::call::plan::credits), and polls the call once. A call that
+//! is pending has started, and is [detached](crate::call::background::detached) with its credits.
 
 use std::fmt;
-use std::future::poll_fn;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::pin::Pin;
 use std::sync::Arc;
+use std::task::{Context, Poll, Waker, ready};
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use macula::rpc::MAX_EXTENSIONS;
+use macula::rpc::CastTerms;
 use nebula_util::discard::Discard as _;
-use tokio::sync::oneshot;
+use tokio::time::Instant;
 
-use super::shared_window::{declared_concurrency, shared_window};
 use crate::call::attempt::local::LocalStart;
 use crate::call::background::CastCountGuard;
+use crate::call::background::detached::{Detachable, Detached};
 use crate::call::error::CallError;
 use crate::call::error::attempt::Executed;
 use crate::call::error::attempt_log::AttemptLog;
-use crate::call::method::CalledMethod;
 use crate::call::options::headers::is_actor_waiting;
 use crate::call::options::not_a_future::not_a_future;
 use crate::call::options::via;
 use crate::call::plan::CallPlan;
 use crate::call::plan::calling_node::{CallingNode, in_runtime, spawn};
-use crate::call::plan::cast_window::{CastOutcome, MAX_METHOD_WINDOW, Slot, SlotWait, Window};
+use crate::call::plan::credits::{Credit, CreditWait};
 use crate::call::plan::observe::{in_span, observe_call, outcome_of_error};
 use crate::call::plan::spec::{CallSpec, UnsentCall};
 use crate::call::plan::start::CallStart;
 use crate::call::unicast::driver::CallDriver;
 use crate::call::unicast::future::{CallDispatch, UnicastState};
 use crate::contract::context::current_service;
-use crate::contract::fields::CastTerms;
-use crate::contract::info::limits::CallTimeLimits;
 use crate::contract::info::policy::Policy;
+use crate::contract::info::sticky_key::StickyKey;
 use crate::contract::payload::method::Method;
 use crate::contract::payload::values::{CallPayload, CallValues};
 
-/// The pinned casts in flight with one key. Few, so that a call does not wait long behind them.
-const KEY_WINDOW: usize = 32;
-/// The pinned casts in flight to a service on one node: well below the default `max_calls_per_peer`.
-const HOST_WINDOW: usize = 2048;
-/// The casts in flight to a plain method, per provider, unless its contract has `max_concurrent`.
-/// Few, so that they finish within their timeout even if they run one at a time.
-const METHOD_WINDOW: usize = 32;
-/// An actor that waits for a window may be the one that must drain it, so it waits only where the
+/// The default `max_in_flight` for an actor, so that a slow one leaves the credits of its node to
+/// the others, and a call does not wait long behind its casts.
+const ACTOR_SHARE: usize = 32;
+/// An actor that waits for its share may be the one that must drain it, so it waits only where the
 /// default mailbox would overflow.
-const NESTED_KEY_WINDOW: usize = 1024;
+const NESTED_ACTOR_SHARE: usize = 1024;
 
 /// A fire-and-forget call of the method `M`: see [`Call::cast`](crate::Call::cast).
 ///
@@ -65,16 +61,13 @@ impl<'a, M: Method> Cast<'a, M> {
         Self { call, max_in_flight: None }
     }
 
-    /// Applies backpressure: waits until fewer than `calls` (at least 1) such casts from this node
-    /// to the same service and actor are in flight. The timeout starts after that wait.
+    /// Waits until fewer than `calls` (at least 1) such casts from this node to the same service and
+    /// actor are in flight. The timeout starts after that wait.
     ///
-    /// This replaces the default window: that of an actor, or that of each provider of another
-    /// service. [`Call::cast`](crate::Call::cast) describes both.
-    ///
-    /// Choose a number that the receiver can queue and handle within the timeout, from all senders
-    /// together. Further casts to a plain service are lost after `Ok`. Only casts with the same
-    /// number share a window, and a client without a node has none. An actor that casts to itself
-    /// must not use it.
+    /// The cast still needs a [credit](crate::Call::cast) of its provider. The default
+    /// is 32 for an actor, and otherwise no limit besides the credits. Set it if several providers
+    /// share a database. Only casts with the same number count together, and a client without a node
+    /// ignores it. An actor that casts to itself must not use it.
     ///
     /// ```
     /// # use nebula::prelude::*;
@@ -123,201 +116,228 @@ fn cast(
             span.fail(outcome_of_error(error), error.failure_message());
         }
 
-        let (call, slots) = started?;
+        let Begun { call, credits, needs_task } = started?;
         let call = match span {
             None => call,
-            // The span moves to the task together with the call.
+            // The span is detached together with the call.
             Some(span) => UnicastState::Observed(Box::new((call, span))),
         };
-        send(call, payload, spec.method.clone(), spec.node(), slots).await
+        let node = spec.node();
+        let counts = node.as_ref().map(|node| Arc::clone(&node.background.counts));
+        let count = CastCountGuard::new(counts, spec.method.clone());
+        RunningCast { call, payload, credits, count, was_sent: false }.start(node, needs_task)
     }
     .boxed()
 }
 
-/// Takes the cast's slots, and finds its candidates. The call is not cancelled when the calling
-/// handler exits, and its reply headers are dropped.
+/// A cast that has its credits, and has not been polled.
+struct Begun {
+    call: UnicastState<'static>,
+    /// The credits of `max_in_flight` and of the provider.
+    credits: [Option<Credit>; 2],
+    needs_task: bool,
+}
+
+/// Routes the cast, and takes its credits.
 async fn begin(
     spec: &mut CallSpec<'_>,
     payload: &mut dyn CallPayload,
     max_in_flight: Option<usize>,
-) -> Result<(UnicastState<'static>, Vec<Slot>), CallError> {
+) -> Result<Begun, CallError> {
     spec.is_cast = true;
-    let wait = SlotWait::new(spec);
-    let mut slots = take_unrouted_slots(spec, &wait, max_in_flight).await?;
-
-    let mut size = method_window(spec).filter(|_| max_in_flight.is_none());
-    if let Some(window) = size.and_then(|size| own_window_if_hidden(spec, size)) {
-        slots.push(wait.acquire(spec, window).await?);
-        size = None;
-    }
-
-    if let Some(window) = size.and_then(|size| shared_window(spec, size)) {
-        slots.push(wait.acquire(spec, window).await?);
-    }
-
     let (mut start, precheck) = CallStart::now(spec);
     precheck.inspect_err(|error| spec.record_failure(error))?;
     let (service, method) = spec.method.names();
     via::restart_for_cast(&mut start.headers, service, method);
 
-    if spec.policy().is_pinned() && spec.client_state.handler_context.is_none() {
-        let defaults = spec.defaults().limits;
-        let options = &spec.options;
-        let mut limits = defaults.with(options.timeout, options.max_extensions).unwrap_or(defaults);
-        // Only a node has the windows that bound what the mailbox must admit.
-        if spec.client_state.backend.node().is_some() {
-            let terms = CastTerms { timeout: limits.timeout(), extensions: limits.extensions() };
-            start.headers.set_field(&terms);
-            limits = CallTimeLimits::new(terms.timeout, MAX_EXTENSIONS);
-        }
-        // A message to an actor inherits no deadline, or a chain of messages would end with it.
-        start.time_budget = limits.budget(start.started, None);
+    let terms = terms(spec, &start);
+    let wait = CreditWait::new(spec, start.started, terms.timeout());
+    let share = take_share(spec, &wait, max_in_flight).await?;
+    if share.is_some() {
+        // The search for a provider has a whole timeout after that wait.
+        start.time_budget = CallStart::now(spec).0.time_budget;
     }
 
     let mut plan = CallPlan::new(spec, start, spec.types_key(payload));
-    plan.cancellation = None;
     plan.metadata = None;
-
-    plan.local = match CallDispatch::choose(spec) {
-        CallDispatch::Cluster { local, .. } => local,
-        CallDispatch::Local { local_node, served, .. } => {
-            let window = local_node.zip(size);
-            let window = window.map(|(node, size)| plan.window(node, Some(node.id()), size));
-            let slot = window.as_ref().and_then(Window::try_acquire);
-            // If the local window is full, the cast is routed like any other.
-            if slot.is_some() || window.is_none() {
-                let start = LocalStart::New(None);
-                let driver =
-                    CallDriver::local(plan, served.into_arc(), spec.node(), start, payload);
-                slots.extend(slot);
-                return Ok((UnicastState::Driven(driver), slots));
-            }
-            Some(served.into_arc())
+    let (node, is_local) = match CallDispatch::choose(spec) {
+        CallDispatch::Cluster { local_node, local } => {
+            plan.local = local;
+            (local_node, false)
+        }
+        CallDispatch::Local { local_node: Some(local_node), served, .. } => {
+            plan.local = Some(served.into_arc());
+            (local_node, true)
+        }
+        CallDispatch::Local { local_node: None, served, .. } => {
+            plan.headers.set_field(&terms);
+            plan.send_as_cast();
+            let start = LocalStart::New(None);
+            let driver = CallDriver::local(plan, served.into_arc(), None, start, payload);
+            let call = UnicastState::Driven(driver);
+            return Ok(Begun { call, credits: [None, None], needs_task: false });
         }
     };
 
-    let mut driver = CallDriver::new(spec.node(), plan);
-    let mut pick = spec.take_pick();
-    if driver.has_earlier_calls() {
-        return Ok((UnicastState::Searching(driver.wait_for_earlier_calls()), slots));
+    // Handlers that cast to each other would otherwise nest their first polls on one stack.
+    let needs_task = plan.local.is_some() && current_service().is_some();
+    let mut driver = CallDriver::new(Some(Arc::clone(node)), plan);
+    let mut credit = None;
+    if is_local {
+        driver.use_local(node)?;
+        credit = driver.take_credit(node, terms, None).ok();
     }
 
-    if !driver.use_known_candidates(&mut pick).inspect_err(|error| spec.record_failure(error))? {
-        driver = driver.search(None, pick).await?;
+    // Routing finds only members, so a hidden node or a leaf waits for its own service.
+    let stays_local = is_local && node.mesh.is_hidden();
+    if credit.is_none() && !stays_local {
+        let mut pick = spec.take_pick();
+        let is_known = driver.use_known_candidates(&mut pick);
+        if !is_known.inspect_err(|error| spec.record_failure(error))? {
+            driver = driver.search(None, pick).await?;
+        }
+        credit = driver.take_credit(node, terms, None).ok();
     }
-    if let Some((node, size)) = spec.node().zip(size) {
-        driver = driver.take_slot((&node, spec), size, &wait, &mut slots).await?;
-    }
-    Ok((UnicastState::Driven(driver), slots))
-}
-
-/// Takes the slots that do not depend on load balancing. That of the key comes first, so that the
-/// senders of one hot key do not fill the window of its node.
-async fn take_unrouted_slots(
-    spec: &mut CallSpec<'_>,
-    wait: &SlotWait,
-    max_in_flight: Option<usize>,
-) -> Result<Vec<Slot>, CallError> {
-    let mut slots = Vec::new();
-    let Some(node) = spec.node() else { return Ok(slots) };
-    let key = if let Policy::Pinned(key) = spec.policy() { Some(key.as_u64()) } else { None };
-    let is_nested = is_actor_waiting();
-
-    let default = if is_nested { NESTED_KEY_WINDOW } else { KEY_WINDOW };
-    if let Some(size) = max_in_flight.or(key.map(|_| default)) {
-        let window = node.cast_windows.get((spec.method.names().0, "actor", key), size);
-        slots.push(wait.acquire(spec, window).await?);
-    }
-
-    if key.is_some() && !is_nested {
-        let window =
-            node.cast_windows.get((spec.method.names().0, spec.first_choice()), HOST_WINDOW);
-        slots.push(wait.acquire(spec, window).await?);
-    }
-    Ok(slots)
-}
-
-/// The size of each provider's window, if the cast goes to a plain service and may wait.
-fn method_window(spec: &CallSpec<'_>) -> Option<usize> {
-    // A handler may hold the slot or the window for which it would wait.
-    let is_in_handler = current_service().is_some() || spec.client_state.handler_context.is_some();
-    let size =
-        declared_concurrency(spec).map_or(METHOD_WINDOW, |limit| limit.min(MAX_METHOD_WINDOW));
-    (!is_in_handler && !spec.policy().is_pinned()).then_some(size)
-}
-
-/// The window of the own service of a hidden node or a leaf, if the cast goes there. Such a cast
-/// must wait for that window, because routing finds only members, or the providers behind a hub.
-fn own_window_if_hidden(spec: &CallSpec<'_>, size: usize) -> Option<Arc<Window>> {
-    let node = spec.client_state.backend.node().filter(|node| node.mesh.is_hidden())?;
-    let is_local = matches!(CallDispatch::choose(spec), CallDispatch::Local { .. });
-    is_local.then(|| node.cast_windows.of_provider(spec.method.wire_id(), node.id(), size))
-}
-
-/// Spawns a task that makes the call, and waits until the call has begun or failed to begin.
-async fn send(
-    mut call: UnicastState<'static>,
-    mut payload: Box<dyn CallPayload>,
-    method: CalledMethod,
-    local_node: Option<Arc<CallingNode>>,
-    slots: Vec<Slot>,
-) -> Result<(), CallError> {
-    let (started, started_rx) = oneshot::channel();
-    let counts = local_node.as_ref().map(|local_node| Arc::clone(&local_node.background.counts));
-    let mut count_guard = CastCountGuard::new(counts, method);
-    let sender = local_node.clone();
-
-    let task = async move {
-        // A call that is pending after its first poll has started.
-        let mut started = Some(started);
-        let mut is_proxied = false;
-        let result = poll_fn(|cx| {
-            is_proxied |= call.is_proxied();
-            let polled = call.poll(&mut *payload, cx);
-            if polled.is_pending()
-                && let Some(started) = started.take()
-            {
-                count_guard.start();
-                started.send(Ok(())).discard("a cast outlives its caller");
-            }
-            polled
-        });
-        let result = result.await;
-        let outcome = outcome_of(&result, is_proxied, sender.as_deref());
-        // In reverse, so that a cast that gets a shared slot does not find its provider full.
-        slots.into_iter().rev().for_each(|slot| slot.finish(outcome));
-        let Some(started) = started else { return count_guard.finish(result) };
-
-        // The first poll has finished the call. The caller sees the error only if nothing has run.
-        let reported = match result {
-            Err(error) if error.executed() == Executed::No => Err(error),
-            result => {
-                count_guard.start();
-                count_guard.finish(result);
-                Ok(())
-            }
-        };
-        started.send(reported).discard("a cast outlives its caller");
+    let (mut driver, credit) = match credit {
+        Some(credit) => (driver, credit),
+        None => driver.wait_for_credit(node, terms, &wait, payload, stays_local).boxed().await?,
     };
-    match local_node {
-        Some(local_node) => local_node.background.run(task),
-        None => spawn(task.boxed()),
-    }
 
-    // The node has shut down in the meantime, which cancelled the task.
-    started_rx.await.unwrap_or(Err(CallError::Cancelled(AttemptLog::default())))
+    driver.use_credit(&credit, terms);
+    if needs_task {
+        driver.take_ticket();
+    }
+    let call = if driver.has_earlier_calls() {
+        UnicastState::Searching(driver.wait_for_earlier_calls())
+    } else {
+        UnicastState::Driven(driver)
+    };
+    Ok(Begun { call, credits: [share, Some(credit)], needs_task })
 }
 
-fn outcome_of(
-    result: &Result<(), CallError>,
-    is_proxied: bool,
-    sender: Option<&CallingNode>,
-) -> CastOutcome {
-    let Err(error) = result else { return CastOutcome::Answered };
-    let node = error.attempts().last().and_then(|attempt| attempt.node);
-    // Behind a proxy, the sender cannot tell a hung handler from a lost node.
-    let is_lost = matches!(error, CallError::Disconnected(_))
-        || (is_proxied && matches!(error, CallError::Deadline(_)))
-        || node.zip(sender).is_some_and(|(node, sender)| sender.mesh.peer(&node).suspect);
-    if is_lost { CastOutcome::Lost } else { CastOutcome::Failed }
+/// The terms of a cast, without its window.
+fn terms(spec: &CallSpec<'_>, start: &CallStart) -> CastTerms {
+    let defaults = spec.defaults().limits;
+    let limits =
+        defaults.with(spec.options.timeout, spec.options.max_extensions).unwrap_or(defaults);
+
+    // A handler can pass on a longer timeout, except to an actor. It never shortens the timeout.
+    let inherited =
+        (!spec.policy().is_pinned()).then(|| start.time_budget.deadline() - start.started);
+    let timeout = limits.timeout().max(inherited.unwrap_or_default());
+
+    let node = spec.client_state.backend.node().map(|node| node.id());
+    let node = node.and_then(|id| id.as_bytes().first_chunk().copied()).unwrap_or_default();
+    CastTerms {
+        timeout_ms: timeout.as_millis().try_into().unwrap_or(u32::MAX),
+        extensions: limits.extensions(),
+        flow: u32::from_le_bytes(node) ^ spec.method.wire_id() as u32,
+        window: 0,
+    }
+}
+
+/// Waits for `max_in_flight`. That precedes the provider's credit, so that the casts to a slow actor
+/// do not hold the credits of its node.
+async fn take_share(
+    spec: &mut CallSpec<'_>,
+    wait: &CreditWait,
+    max_in_flight: Option<usize>,
+) -> Result<Option<Credit>, CallError> {
+    let key = if let Policy::Pinned(key) = spec.policy() { Some(key.as_u64()) } else { None };
+    let default = key.map(|_| if is_actor_waiting() { NESTED_ACTOR_SHARE } else { ACTOR_SHARE });
+    let Some((node, size)) = spec.client_state.backend.node().zip(max_in_flight.or(default)) else {
+        return Ok(None);
+    };
+
+    let hash = StickyKey::of(&(spec.method.names().0, key, size)).as_u64();
+    let window = node.cast_windows.get(hash, None, size);
+    let is_head = false;
+    if let Ok(credit) = window.take(is_head, Instant::now()) {
+        return Ok(Some(credit));
+    }
+    let credit = wait.bound(&window, window.acquire()).boxed().await;
+    credit.map(Some).inspect_err(|error| spec.record_failure(error))
+}
+
+/// A cast from its first poll to its end. Dropping it returns its credits.
+struct RunningCast {
+    call: UnicastState<'static>,
+    payload: Box<dyn CallPayload>,
+    count: CastCountGuard,
+    was_sent: bool,
+    credits: [Option<Credit>; 2],
+}
+
+impl RunningCast {
+    /// Polls the call once, unless it `needs_task`, and detaches it. The caller sees an error only if
+    /// nothing has run.
+    fn start(mut self, node: Option<Arc<CallingNode>>, needs_task: bool) -> Result<(), CallError> {
+        if node.as_ref().is_some_and(|node| node.background.has_stopped()) {
+            return Err(CallError::Cancelled(AttemptLog::default()));
+        }
+
+        let detached = Detached::new();
+        let waker = Waker::from(Arc::clone(&detached));
+        let mut cx = Context::from_waker(&waker);
+        let polled =
+            if needs_task { Poll::Pending } else { self.call.poll(&mut *self.payload, &mut cx) };
+        let polled = match polled {
+            Poll::Ready(Err(error)) if error.executed() == Executed::No => return Err(error),
+            polled => polled,
+        };
+
+        self.count.start();
+        self.was_sent = self.call.driver().is_some();
+        match (polled, node) {
+            (Poll::Ready(result), _) => self.finish(result.map(|()| Instant::now())),
+            (Poll::Pending, Some(node)) => detached.run(self, node),
+            (Poll::Pending, None) => spawn(self.boxed()),
+        }
+        Ok(())
+    }
+
+    /// Records the time of the answer, or the error.
+    fn finish(&mut self, result: Result<Instant, CallError>) {
+        for credit in self.credits.iter_mut().flatten() {
+            credit.outcome = Some(result.as_ref().ok().copied());
+        }
+        self.count.finish(result.map(drop));
+    }
+}
+
+impl Future for RunningCast {
+    type Output = ();
+
+    fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
+        let this = self.get_mut();
+        let polled = this.call.poll(&mut *this.payload, cx);
+
+        // A cast that searches for candidates again has been turned away by its provider.
+        let driver = this.call.driver();
+        this.was_sent |= driver.is_some();
+        if polled.is_pending() && driver.map_or(this.was_sent, CallDriver::is_stalled) {
+            this.credits.iter().flatten().for_each(|credit| credit.window.note_stall());
+        }
+        polled.map(|result| this.finish(result.map(|()| Instant::now())))
+    }
+}
+
+impl Detachable for RunningCast {
+    fn poll_in_place(&mut self, _: &Context<'_>) -> Poll<()> {
+        if let UnicastState::Driven(driver) = &mut self.call
+            && let Some(answered_at) = ready!(driver.poll_cast_in_place())
+        {
+            self.call = UnicastState::Finished;
+            self.finish(Ok(answered_at));
+
+            // A destructor of the arguments must not unwind into the connection's task.
+            let clear = || self.payload.values().map(|values| values.clear());
+            catch_unwind(AssertUnwindSafe(clear)).discard("the cast has succeeded");
+        }
+        Poll::Ready(())
+    }
+
+    fn is_finished(&self) -> bool {
+        matches!(self.call, UnicastState::Finished)
+    }
 }

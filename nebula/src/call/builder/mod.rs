@@ -6,7 +6,6 @@
 pub(crate) mod cast;
 mod replicas;
 mod routing;
-pub(crate) mod shared_window;
 pub(crate) mod unicast;
 
 use std::fmt;
@@ -393,21 +392,18 @@ impl<'a, M: Method, Targets> Call<'a, M, Targets> {
         First::new(self.into_unsent())
     }
 
-    /// Makes a fire-and-forget call: the future resolves as soon as the call is dispatched.
+    /// Makes a fire-and-forget call: the future resolves as soon as a provider has granted the cast
+    /// a credit, and the cast is dispatched.
     ///
-    /// A call is dispatched when the local service has accepted or queued it, or when it has been
-    /// handed to an open or pending connection.
+    /// After `Ok(())`, overload cannot lose the cast. Its provider queues it, and starts its timeout
+    /// with the method. If the provider closes first, the cast fails over, or waits on this node for
+    /// up to a day. It is still lost if a node or a connection fails, if a plugin denies it, or if the
+    /// method or an actor's loader fails. No error is returned then: the result is dropped, and
+    /// counted by [`Node::cast_counts`](crate::Node::cast_counts). The method runs at most once,
+    /// unless it is idempotent.
     ///
-    /// The call continues in the background until its timeout, and fails over like any other call
-    /// if a node cannot accept it. A cast made by a handler inherits the handler's deadline, but is
-    /// not cancelled when the handler exits. A cast to an [actor](crate::keyed) inherits no
-    /// deadline. [`Node::shutdown`](crate::Node::shutdown) waits for casts during the grace
-    /// period. The result is dropped, and counted by
-    /// [`Node::cast_counts`](crate::Node::cast_counts).
-    ///
-    /// `Ok(())` guarantees only dispatch: the call may still be lost, be rejected or time out, and
-    /// no error is returned then. The method runs at most once, unless it is idempotent. The future
-    /// must be awaited within a Tokio runtime.
+    /// A cast made by a handler outlives that handler and its deadline.
+    /// [`Node::shutdown`](crate::Node::shutdown) waits for casts during the grace period.
     ///
     /// ```
     /// # use nebula::prelude::*;
@@ -430,55 +426,36 @@ impl<'a, M: Method, Targets> Call<'a, M, Targets> {
     ///
     /// # Backpressure
     ///
-    /// A node has a window for each method and provider: the contract's `max_concurrent`, up to
-    /// 1,024, or else 32 casts in flight. A cast skips a provider whose window is full, unless it is
-    /// `sticky`, follows the order of `among`, or would exceed a share or reach a failing node.
-    /// Otherwise it waits for a slot, and is routed again meanwhile. The method's timeout starts after
-    /// that wait. Actors have their own windows, and [`Cast::max_in_flight`] replaces the default.
+    /// A provider divides its capacity among the nodes that cast to it, including itself. The
+    /// capacity starts at 32 casts in flight, or at the contract's `max_concurrent`, and follows the
+    /// time that they take. A node that has had no reply from the provider for half a second first
+    /// asks for its share, which takes a round trip.
     ///
-    /// - A node that prefers its own service has at most 8 casts beyond that service's window, until
-    ///   the service has answered none for 250 ms. With `max_concurrent`, it has none beyond it, even
-    ///   if the service hangs. Routing rules, `queue = 0` and a paused or drained service lift this
-    ///   limit, except for the casts that already wait.
-    /// - Other senders can fill the windows of all providers. If many do, or if the providers share a
-    ///   database, set a lower `max_in_flight`.
-    /// - The providers behind a hub share one window, of which each may fill half, unless the cast
-    ///   names its node. Those behind a bridge count as one provider.
-    /// - A window is first in, first out, so slow casts delay the node's other casts to that method.
-    ///   A new cast can still overtake one that waits for a local service. If several providers hang
-    ///   at once, waiting casts with `pick` can fail although their own provider is healthy.
-    /// - These windows do not apply in a handler, or to a client `within` a handler's context, because
-    ///   handlers that cast to each other could deadlock. A task that a handler awaits therefore needs
-    ///   `within`.
+    /// A cast skips a provider that has no credit left, unless the cast is `sticky`, goes to an
+    /// actor, follows the order of `among`, or would exceed a share or reach a failing node.
+    /// Otherwise it waits, first in, first out, and is routed again meanwhile.
     ///
-    /// # Backpressure for actors
-    ///
-    /// A cast to an actor waits before it is sent while this node has 32 in flight to that actor,
-    /// or 2,048 to the service's actors on its node. The mailbox then admits the cast even if it is
-    /// full, and the cast's timeout does not run while it waits there, for up to 500 timeouts.
-    ///
-    /// - Waiting could deadlock actors that cast to themselves or to each other. A cast for which
-    ///   an actor is waiting therefore waits only at 1,024 in flight to its target.
-    /// - A cast is still lost if a node fails, if the actor cannot be activated, or if [all
-    ///   mailboxes together](crate::Service::mailbox) are full. See
-    ///   [`Node::cast_counts`](crate::Node::cast_counts).
-    /// - A cast through `client.within(&cx)` waits before it is sent, but is then rejected if it
-    ///   does not fit into the mailbox or its timeout.
+    /// - A handler's cast waits too. If handlers hold all the credits for which they wait, their
+    ///   casts fail shortly before their deadlines.
+    /// - Casts may wait for each other inside the method, as behind a lock. So the timeout of a cast
+    ///   restarts when an earlier one succeeds that has taken over a quarter of its timeout.
+    /// - A node has at most 32 casts in flight to one actor, which [`Cast::max_in_flight`] changes, or
+    ///   1,024 if an actor waits for the sender. The mailbox admits them even if it is full.
+    /// - The providers behind a bridge count as one. A client without a node never waits, and fails
+    ///   at 32,768 casts in flight.
     ///
     /// # Errors
     ///
-    /// Fails if it is immediately known that the method will not run: no node is eligible, there is
-    /// no local capacity, or the arguments cannot be sent. A cast whose wait for a slot ends has not
-    /// run either:
+    /// Fails only if the method will not run: no node is eligible or grants a credit, the arguments
+    /// cannot be sent, or the wait for a credit ends:
     ///
     /// | the call or its client has | the wait ends | with |
     /// |---|---|---|
     /// | [`no_wait`](Self::no_wait) | immediately | `Overloaded` |
     /// | a [`timeout`](Self::timeout) | after that time | `Deadline` |
-    /// | neither | once two casts ahead of it have failed, and none was answered for one timeout | `Overloaded` |
+    /// | neither | once no cast ahead of it was answered for one timeout, if two have failed; for two timeouts, if their node is unresponsive or gone; and for 100 otherwise | `Overloaded` |
     ///
-    /// In a window that several providers share, the loss of a node restarts the timeout of the
-    /// last row once. Behind a hub or a bridge, any cast that times out counts as such a loss.
+    /// An unresponsive provider that is asked for credits can delay a cast with `no_wait` by a second.
     pub fn cast(self) -> Cast<'a, M>
     where
         M::Input: SentToMany,

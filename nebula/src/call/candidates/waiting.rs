@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep_until};
 use super::{Candidates, NoCandidates, cancelled};
 use crate::call::error::candidate_report::abridged;
 use crate::call::plan::calling_node::CallingNode;
-use crate::call::plan::{CallPlan, TargetFilter};
+use crate::call::plan::{CallPlan, CastStep, TargetFilter};
 use crate::contract::info::ProviderWaitLimit;
 
 /// Timeout for the directory records of live nodes to arrive after this node has joined the
@@ -40,8 +40,11 @@ fn wait_deadline(
     view: &View,
     began: Instant,
 ) -> Instant {
+    // A node that is targeted by its id was alive once, so if it is not in the view, it is gone.
+    let is_gone = || plan.targets.node_ids().iter().any(|id| view.node(id).is_none());
     match plan.wait {
         ProviderWaitLimit::NoWait => return began,
+        _ if plan.cast == Some(CastStep::Send) && is_gone() => return began,
         ProviderWaitLimit::UntilDeadline => return plan.time_budget.deadline(),
         ProviderWaitLimit::WhileLikely => {}
     }
@@ -51,10 +54,8 @@ fn wait_deadline(
         return plan.time_budget.deadline();
     }
 
-    // Only the local node can serve a non-global service. A node that is targeted by its id was
-    // alive once, so if it is not in the view, it is gone.
-    if !plan.method.is_global() || plan.targets.node_ids().iter().any(|id| view.node(id).is_none())
-    {
+    // Only the local node can serve a non-global service.
+    if !plan.method.is_global() || is_gone() {
         return began;
     }
 

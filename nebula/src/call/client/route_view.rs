@@ -49,19 +49,6 @@ pub struct RouteCandidate {
 }
 
 impl CallSpec<'_> {
-    /// The node that the call would try first. `None` if no candidate is known now, or if a proxy
-    /// routes the call.
-    pub(crate) fn first_choice(&self) -> Option<NodeId> {
-        self.inspect(|query, _| {
-            let found = Candidates::try_find(query.local_node, query.plan)?.ok()?;
-            let providers = found.providers(Some(query.local_node), query.plan)?;
-            if found.route.is_some() {
-                return None;
-            }
-            Some(Route::preview(&providers).first()?.node)
-        })?
-    }
-
     /// Ranks the eligible nodes as a call would now, and says why the other nodes are excluded.
     pub(crate) fn route_view(&self) -> RouteView {
         let candidates = self.inspect(|query, _| {

@@ -27,6 +27,8 @@ pub(super) struct LogDetails {
     /// The number of attempts beyond `MAX_LOGGED_ATTEMPTS`.
     omitted: usize,
     executed: Executed,
+    /// The requests cannot run the method, however they end.
+    runs_nothing: bool,
     /// Why the call was not retried, although its method allows that.
     pub(super) retry_limit: Option<RetryLimit>,
     /// The call went to an actor, as far as the caller knows.
@@ -81,9 +83,17 @@ impl AttemptLog {
         Self(Some(Box::new(LogDetails { deserialized_message, executed, ..LogDetails::default() })))
     }
 
+    /// Creates the log of requests that cannot run the method.
+    pub(crate) fn running_nothing() -> Self {
+        Self(Some(Box::new(LogDetails { runs_nothing: true, ..LogDetails::default() })))
+    }
+
     /// Adds an attempt after the existing ones.
-    pub(crate) fn push(&mut self, attempt: Attempt) {
+    pub(crate) fn push(&mut self, mut attempt: Attempt) {
         let inner = self.0.get_or_insert_default();
+        if inner.runs_nothing {
+            attempt.executed = Executed::No;
+        }
         inner.executed = inner.executed.or(attempt.executed);
         if inner.attempts.len() < MAX_LOGGED_ATTEMPTS {
             inner.attempts.push(attempt);

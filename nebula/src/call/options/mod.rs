@@ -171,7 +171,7 @@ impl Options {
     }
 
     /// Makes calls fail immediately if no provider is known, even while the node is still joining
-    /// its cluster. A [cast](crate::Call::cast) also fails instead of waiting for a slot.
+    /// its cluster. A [cast](crate::Call::cast) also fails instead of waiting for a credit.
     pub fn no_wait(mut self) -> Self {
         self.extra().provider_wait = Some(ProviderWaitLimit::NoWait);
         self

@@ -24,7 +24,7 @@ use crate::call::encoding::signature_change::SignatureChanges;
 use crate::call::error::CallError;
 use crate::call::intercept::InterceptorChain;
 use crate::call::method::CalledMethod;
-use crate::call::plan::cast_window::CastWindows;
+use crate::call::plan::credits::Windows;
 use crate::call::plan::history::MethodHistories;
 use crate::call::plan::observe::outcome_of_error;
 use crate::call::plan::proxy::Proxies;
@@ -82,7 +82,7 @@ pub(crate) struct CallingNode {
     pub(crate) stragglers: Arc<StragglerBudget>,
     /// Descriptions of how other nodes' method signatures differ, for error messages.
     pub(crate) signature_changes: SignatureChanges,
-    pub(crate) cast_windows: Arc<CastWindows>,
+    pub(crate) cast_windows: Windows,
     /// Orders the calls to each actor.
     pub(crate) sequencer: Arc<Sequencer>,
     pub(crate) defaults: NodeCallDefaults,

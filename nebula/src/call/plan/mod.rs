@@ -13,9 +13,7 @@
 //! some trailing optional arguments. A call by name has no key of its own, and uses the provider's.
 
 pub(crate) mod calling_node;
-#[cfg(any(feature = "actors", feature = "bridges", feature = "fleets"))]
-pub(crate) mod cast_deadline;
-pub(crate) mod cast_window;
+pub(crate) mod credits;
 pub(crate) mod history;
 pub(crate) mod no_candidates;
 pub(crate) mod observe;
@@ -32,7 +30,7 @@ use std::time::Duration;
 
 use macula::directory::View;
 use macula::identity::NodeId;
-use macula::rpc::{DeadlineBudget, Headers, STREAMING_CALLS};
+use macula::rpc::{CastTerms, DeadlineBudget, Headers, STREAMING_CALLS};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -43,7 +41,6 @@ use crate::call::method::{CalledMethod, StoredSignature};
 use crate::call::options::replicas::{FailoverPredicate, ReplicaSet};
 use crate::call::outcome::statistics::CallRecorder;
 use crate::call::plan::calling_node::CallingNode;
-use crate::call::plan::cast_window::Window;
 use crate::call::plan::history::MethodHistory;
 use crate::call::plan::proxy::Via;
 use crate::call::plan::routing::CallRouting;
@@ -116,6 +113,16 @@ pub(crate) struct CallPlan {
     origin: Option<&'static str>,
     /// Whether a handler or other admitted work makes the call.
     pub(crate) is_nested: bool,
+    pub(crate) cast: Option<CastStep>,
+}
+
+/// What the attempts of a cast do.
+#[derive(Clone, Copy, Eq, PartialEq)]
+pub(crate) enum CastStep {
+    /// They ask for a window, and run nothing.
+    Ask,
+    /// They deliver the cast, which has its credit.
+    Send,
 }
 
 /// When an attempt counts as slow.
@@ -277,6 +284,7 @@ impl CallPlan {
                 || client_state.handler_context.is_some()
                 || AdmittedWork::is_current(),
             streams,
+            cast: None,
         }
     }
 
@@ -325,6 +333,7 @@ impl CallPlan {
             waits_for_capacity: _,
             metadata: _,
             spawns_local: _,
+            cast: _,
         } = self;
         via.route.is_none() && streams.is_none() && cancellation.is_none() && !policy.is_pinned()
     }
@@ -368,18 +377,10 @@ impl CallPlan {
         self.streams.is_none() && !self.via.is_forwarded()
     }
 
-    /// The window of the method's casts to `provider`, or the one that all nodes of the selector share.
-    pub(super) fn window(
-        &self,
-        local_node: &CallingNode,
-        provider: Option<NodeId>,
-        size: usize,
-    ) -> Arc<Window> {
-        let (windows, method) = (&local_node.cast_windows, self.method.wire_id());
-        match provider {
-            Some(provider) => windows.of_provider(method, provider, size),
-            None => windows.get((method, "routed", self.targets.selector()), size),
-        }
+    /// The deadline of a local attempt. That of a cast is not the plan's, which bounds its waits.
+    pub(crate) fn local_budget(&self) -> DeadlineBudget {
+        let terms = self.headers.field::<CastTerms>();
+        terms.map_or(self.time_budget, |terms| terms.budget(Instant::now()))
     }
 
     /// The local service, if it accepts calls.

@@ -168,6 +168,11 @@ impl Route {
         self.taken < self.count
     }
 
+    /// The index of the round's first candidate, if it is known without further ranking.
+    pub(crate) fn first(&self) -> Option<usize> {
+        self.unranked_first.or_else(|| Some(self.ranked.first()?.index))
+    }
+
     /// Takes the index of the provider for the next attempt.
     pub(crate) fn next(&mut self, providers: &impl Providers) -> Option<usize> {
         let index = match (self.unranked_first, self.ranked.get(self.taken)) {

@@ -14,10 +14,10 @@
 //! asked for hedging, or a *rival* if the first is *stalled*, which means that its node is
 //! unresponsive.
 
+mod cast;
 mod failure;
 mod order;
 mod rounds;
-mod window;
 
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -40,8 +40,8 @@ use crate::call::error::attempt_log::AttemptLog;
 use crate::call::options::picker::{NodePicker, RepeatedPick};
 use crate::call::outcome::counters;
 use crate::call::outcome::failed::FailedAttempt;
-use crate::call::plan::CallPlan;
 use crate::call::plan::calling_node::{CallingNode, enter, in_runtime};
+use crate::call::plan::{CallPlan, CastStep};
 use crate::call::providers::peers::Racer;
 use crate::call::routing::race::{Attempts, InFlight, State, Step};
 use crate::call::routing::route::Route;
@@ -282,6 +282,13 @@ impl CallDriver {
                 Some(Ok(())) => Some(self.succeed(payload)),
                 Some(Err(error)) => self.handle_failure(*error, payload),
                 None => match ready!(self.poll_race(payload, cx)) {
+                    // The local service needs no request to grant a window.
+                    Step::Start { index: Some(index), .. }
+                        if self.plan.cast == Some(CastStep::Ask)
+                            && self.candidates.local_index == Some(index) =>
+                    {
+                        Some(NextStep::Finished(Ok(())))
+                    }
                     // Pinned calls must stay in order, so this call first waits for its turn.
                     Step::Start { index, .. } if self.would_overtake(index, cx) => {
                         self.awaits_earlier_replies = true;
@@ -478,6 +485,10 @@ impl CallDriver {
                 return Some(Err(FailedAttempt::declined(entry, plan.time_budget)));
             }
 
+            if let Some(local_node) = local_node.as_deref().filter(|_| plan.cast.is_some()) {
+                let window = local_node.cast_windows.of_provider(plan, attempt.node().id);
+                window.renew(headers.field(), Instant::now());
+            }
             if let Some(metadata) = &plan.metadata {
                 metadata.put(attempt.node(), headers);
             }

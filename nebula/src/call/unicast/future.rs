@@ -134,12 +134,12 @@ impl<'a> UnicastState<'a> {
         self.poll_unobserved(payload, cx)
     }
 
-    /// See [`CallDriver::is_proxied`].
-    pub(crate) fn is_proxied(&self) -> bool {
+    /// The driver of the call, unless that waits for its turn or for candidates.
+    pub(crate) fn driver(&self) -> Option<&CallDriver> {
         match self {
-            Self::Driven(driver) => driver.is_proxied(),
-            Self::Observed(observed) => observed.0.is_proxied(),
-            _ => false,
+            Self::Driven(driver) => Some(driver),
+            Self::Observed(observed) => observed.0.driver(),
+            _ => None,
         }
     }
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use macula::rpc::admission::Gate;
+use macula::rpc::admission::{CastCapacity, Gate};
 
 use crate::contract::info::{ServiceInfo, is_internal_service};
 
@@ -35,14 +35,18 @@ impl ServiceGates {
             let bounded = method.concurrency().is_some() || method.queue_len().is_some();
             let (method_running, method_queue) =
                 limits_or_default(method.concurrency(), method.queue_len());
-            match info.concurrency() {
+            let gate = match info.concurrency() {
                 Some(_) => bounded.then(|| Gate::within(&shared, method_running, method_queue)),
                 None if bounded => Some(Gate::new(method_running, method_queue)),
                 None if is_adaptive && !method.has_streams() => {
                     Some(Gate::adaptive(running, queue))
                 }
                 None => Some(Gate::new(running, queue)),
+            };
+            if method.concurrency().or(info.concurrency()).is_some() {
+                gate.as_ref().unwrap_or(&shared).set_cast_capacity(CastCapacity::Declared);
             }
+            gate
         });
         let dedicated = by_method_index.iter().flatten().cloned().collect();
         Self { shared, by_method_index: by_method_index.into(), dedicated }
@@ -58,7 +62,9 @@ impl ServiceGates {
         let waiting =
             queue.max(DEFAULT_QUEUE as usize).saturating_mul(TOTAL_MAILBOX_CAPACITY_FACTOR);
         let total = methods.fold(running.saturating_add(waiting), usize::saturating_add);
-        Self { shared: Gate::new(total, 0), by_method_index: Box::default(), dedicated: Vec::new() }
+        let shared = Gate::new(total, 0);
+        shared.set_cast_capacity(CastCapacity::Fixed);
+        Self { shared, by_method_index: Box::default(), dedicated: Vec::new() }
     }
 
     pub(crate) fn all(&self) -> impl Iterator<Item = &Gate> {

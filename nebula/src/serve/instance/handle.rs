@@ -131,6 +131,7 @@ impl ServiceHandle {
         admin: DesiredState,
         reason: impl Into<Arc<str>>,
     ) -> Result<(), ServiceError> {
+        self.instance.core().set_finishes_casts(false);
         Ok(self.instance.lifecycle().set_admin(admin, reason).await?)
     }
 
@@ -195,6 +196,7 @@ impl ServiceHandle {
     ///
     /// A change that has begun completes even if the future is dropped.
     pub async fn drain(&self, within: Duration) -> Result<(), ServiceError> {
+        self.instance.core().set_finishes_casts(true);
         Ok(self.instance.lifecycle().drain(within).await?)
     }
 
@@ -225,6 +227,7 @@ impl ServiceHandle {
     ///
     /// A change that has begun completes even if the future is dropped.
     pub async fn stop(&self) -> Result<(), ServiceError> {
+        self.instance.core().set_finishes_casts(true);
         self.stop_boxed().await
     }
 

@@ -280,6 +280,7 @@ impl ManagedService for Instance {
     fn stop(&self, timeout: Duration) -> BoxFuture<'_, ()> {
         async move {
             self.wait_for_barrier().await;
+            self.core().set_finishes_casts(false);
             if self.is_closed_by_shutdown() || *self.is_withdrawal_pending.lock() {
                 // The service may still be open for running work. If so, it has failed or its grace
                 // period has expired, so it closes now.

@@ -122,7 +122,8 @@ impl CallRunner {
         // The service may have been closed or replaced after this call was admitted.
         let Self { exported, method_index, .. } = self;
         let method_index = *method_index;
-        let served = exported.accepting_service().ok_or(HandlerError::Draining)?;
+        let served = exported.accepting_service().or_else(|| exported.finishing_service(&call));
+        let served = served.ok_or(HandlerError::Draining)?;
         let method = served.info().at(method_index).ok_or(HandlerError::Draining)?;
 
         let mut encoding = CallEncoding::SameTypes;

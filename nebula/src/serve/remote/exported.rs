@@ -131,6 +131,13 @@ impl Exported {
         self.slot.get_if_open().filter(|served| Arc::ptr_eq(served.core(), &self.core))
     }
 
+    /// Returns the closed service, if the call is a queued cast that it still runs.
+    #[cold]
+    pub(super) fn finishing_service(&self, call: &Incoming) -> Option<ServedServiceRef<'_>> {
+        let served = self.slot.get().filter(|served| Arc::ptr_eq(served.core(), &self.core))?;
+        (call.lease.is_cast() && served.runs_queued_casts()).then_some(served)
+    }
+
     /// Returns the types key of a method, by its position in the exported list.
     fn types_key(&self, method: usize) -> Option<[u8; 8]> {
         let types = self.types_keys.get(method)?;

@@ -45,6 +45,17 @@ impl ServedService {
         }
     }
 
+    /// Whether a queued cast may start. It is admitted work, which a drain and a stop finish too.
+    pub(crate) fn runs_queued_casts(&self) -> bool {
+        let is_nested = true;
+        self.accepts_local(is_nested)
+            || (self.core.closed.load(SeqCst) == CLOSED && self.core.finishes_casts.load(SeqCst))
+    }
+
+    pub(in crate::serve) fn set_finishes_casts(&self, finishes_casts: bool) {
+        self.core.finishes_casts.store(finishes_casts, SeqCst);
+    }
+
     /// Rejects all but [nested calls](Self::accepts_local).
     pub(crate) fn restrict_to_admitted_work(&self) {
         self.set_flags(NESTED_ONLY);

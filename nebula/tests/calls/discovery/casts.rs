@@ -27,7 +27,7 @@ async fn pair(cluster: &mut Cluster) -> (TestNode, TestNode, Store) {
     (db, web, store)
 }
 
-/// Local and remote casts return immediately, and the method runs to completion.
+/// Local and remote casts return once they have a credit, and the method runs to completion.
 #[tokio::test(start_paused = true)]
 async fn cast_returns_before_the_method_ends() {
     let mut cluster = Cluster::new(1);
@@ -39,7 +39,7 @@ async fn cast_returns_before_the_method_ends() {
         let began = Instant::now();
         let (begun, ended) = store.slow_calls();
         users.slow(2000).cast().await.unwrap();
-        assert_eq!(began.elapsed(), ZERO);
+        assert!(began.elapsed() < 50 * MS, "{:?}", began.elapsed());
         assert_eq!(counts(node), (1, 0, 0));
         sleep(SECOND).await;
         assert_eq!(store.slow_calls(), (begun + 1, ended), "the method must still be running");
@@ -160,9 +160,9 @@ impl Relay for Through {
     }
 }
 
-/// The casts of a cancelled handler continue, up to the deadline of the handler.
+/// The casts of a cancelled handler continue, and have their own timeout.
 #[tokio::test(start_paused = true)]
-async fn cast_continues_until_the_deadline_when_the_handler_that_made_it_is_cancelled() {
+async fn cast_outlives_the_handler_that_made_it_and_its_deadline() {
     let mut cluster = Cluster::new(1);
     let (_db, web, store) = pair(&mut cluster).await;
     web.serve(Through(UsersClient::new(&web))).await.unwrap();
@@ -173,9 +173,11 @@ async fn cast_continues_until_the_deadline_when_the_handler_that_made_it_is_canc
     sleep(10 * SECOND).await;
     assert_eq!(store.slow_calls(), (2, 2));
     let relay = RelayClient::new(&web);
-    assert!(relay.relay(60_000).timeout(SECOND).await.is_err());
-    sleep(SECOND).await;
-    assert_eq!((store.slow_calls(), counts(&web)), ((4, 2), (4, 2, 2)));
+    for millis in [3000, 60_000] {
+        assert!(relay.relay(millis).timeout(SECOND).await.is_err());
+    }
+    sleep(5 * SECOND).await;
+    assert_eq!((store.slow_calls(), counts(&web)), ((6, 4), (6, 4, 2)));
 }
 
 /// CALL-21: `all` calls every node and returns a result for each. Without targets it returns an

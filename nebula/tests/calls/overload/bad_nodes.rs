@@ -166,7 +166,8 @@ fn load_of_another_service_does_not_shift_calls() {
         cluster.settle().await;
         for caller in [&web, &nodes[1]] {
             for _ in 0..100 {
-                FeedClient::new(caller).long_poll().cast().await.unwrap();
+                let feed = FeedClient::new(caller);
+                tokio::spawn(async move { feed.long_poll().await });
             }
         }
         let store = StoreClient::new(&web);

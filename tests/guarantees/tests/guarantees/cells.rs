@@ -89,6 +89,8 @@ const INAPPLICABLE: &[(&str, &str)] = &[
         "!cast,event,group,nested_group/!nested/caller_shutdown",
         "a shutdown awaits only handlers and queued work",
     ),
+    ("!cast/*/many_senders", "the neighbours compete for credits, which only casts need"),
+    ("*/!local,remote/many_senders", "the neighbours cast directly to a provider"),
     ("job/*/caller_shutdown", "no runner would be left"),
 ];
 

@@ -16,6 +16,7 @@ pub(crate) const PINNED_CELLS: &[&str] = &[
     "unary/gateway/dead_flow",
     "unary/local/hangs",
     "cast/remote,bridged/caller_shutdown",
+    "cast/remote/many_senders",
     "quorum/remote/drain",
     "all,pipelined/remote/shutdown",
     "event/local/partition",

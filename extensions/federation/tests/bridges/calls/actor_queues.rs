@@ -81,6 +81,47 @@ async fn casts_wait_for_the_quota() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn casts_of_many_senders_to_a_plain_service_wait_for_the_quota() {
+    #[service(global)]
+    trait Visits {
+        #[api]
+        async fn record(&self);
+    }
+
+    struct Counter(Arc<AtomicU32>);
+
+    impl Visits for Counter {
+        async fn record(&self) {
+            sleep(ms(50)).await;
+            self.0.fetch_add(1, SeqCst);
+        }
+    }
+
+    let (mut world, recorded) = (World::new(), Arc::<AtomicU32>::default());
+    let _host = world.node("hq", "host").serve(Counter(recorded.clone())).start().await.unwrap();
+    let mut quota = Quota::default();
+    quota.calls = 64;
+    let _hq = world.bridge("hq", "hq-1").export(["Visits"]).quota(quota).start().await.unwrap();
+    let _shop = world.bridge("shop", "shop-1").import(["Visits@hq"]).start().await.unwrap();
+    let mut senders = Vec::new();
+    for name in ["till-1", "till-2", "till-3", "till-4"] {
+        let sender = world.start("shop", name).await;
+        offered(&sender, "Visits@hq", 1).await;
+        senders.push(sender);
+    }
+
+    let send = async |sender: &Node| {
+        let visits = VisitsClient::named(sender, "Visits@hq").unwrap();
+        for _ in 0..500 {
+            visits.record().cast().await.unwrap();
+        }
+    };
+    join_all(senders.iter().map(send)).await;
+    sleep(15 * SECOND).await;
+    assert_eq!(recorded.load(SeqCst), 2000);
+}
+
+#[tokio::test(start_paused = true)]
 async fn hot_key_leaves_the_quota_to_other_keys() {
     let clusters = start(16).await;
     let hot = clusters.journals.key("hot");

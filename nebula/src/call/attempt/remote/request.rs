@@ -5,18 +5,20 @@ use std::task::Waker;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use macula::rpc::{Request, RequestTemplate, ResponseFuture, StreamLimit};
+use macula::rpc::{CastTerms, Request, RequestTemplate, ResponseFuture, StreamLimit};
 use nebula_codec::size_limit::with_size_limit;
+use nebula_codec::vectored::VectoredBody;
 use nebula_util::discard::Discard as _;
 use tokio::time::{Instant, timeout_at};
 
 use super::{RemoteAttempt, RequestTerms};
 use crate::call::encoding::NegotiatedEncoding;
 use crate::call::encoding::encoded_args::Arguments;
-use crate::call::plan::CallPlan;
 use crate::call::plan::calling_node::{CallingNode, in_runtime};
 use crate::call::plan::proxy::{Dispatch, Outbound};
+use crate::call::plan::{CallPlan, CastStep};
 use crate::call::reply::NodeRef;
+use crate::call::routing::health::Ticket;
 use crate::call::streams::upload;
 use crate::contract::fields::{CallHints, KeepDeadline, WantsReport};
 
@@ -24,7 +26,9 @@ use crate::contract::fields::{CallHints, KeepDeadline, WantsReport};
 pub(crate) struct SharedRequest {
     pub(super) template: RequestTemplate,
     pub(super) terms: RequestTerms,
-    pub(super) began: Instant,
+    pub(super) ticket: Ticket,
+    /// Whether a provider may serve the method under another signature key.
+    has_other_keys: bool,
 }
 
 impl SharedRequest {
@@ -35,6 +39,7 @@ impl SharedRequest {
         plan: &CallPlan,
         targets: &[NodeRef],
         args: &mut Arguments<'_>,
+        began: Instant,
     ) -> Option<Self> {
         let is_plain = plan.has_same_request_for_all();
         let first = targets.iter().find(|target| is_plain && is_usual(local_node, plan, target))?;
@@ -43,9 +48,11 @@ impl SharedRequest {
         // A template holds a body of only one chunk.
         let (request, _) =
             terms.build(local_node, plan, args).ok().filter(|(_, tail)| tail.is_empty())?;
-        let began = Instant::now();
         let template = RequestTemplate::new(request, began, local_node.mesh.limits().max_body)?;
-        Some(Self { template, terms, began })
+        let may_request_load = false;
+        let ticket = Ticket::remote(began, plan.counts_for_error_rate(), may_request_load);
+        let has_other_keys = plan.key.is_none() || plan.shorter_keys().next().is_some();
+        Some(Self { template, terms, ticket, has_other_keys })
     }
 
     /// Whether the target can read this request.
@@ -57,7 +64,8 @@ impl SharedRequest {
         target: &NodeRef,
     ) -> bool {
         is_usual(local_node, plan, target)
-            && plan.signature_key_for(local_node, &target.id) == self.terms.key
+            && (!self.has_other_keys
+                || plan.signature_key_for(local_node, &target.id) == self.terms.key)
     }
 }
 
@@ -79,13 +87,19 @@ impl RequestTerms {
         args: &mut Arguments<'_>,
     ) -> Result<(Request, Vec<Bytes>), String> {
         let missing = plan.missing_args(self.key);
-        let encode = || self.encoding.encode(args, missing);
+        let encode = || match plan.cast {
+            Some(CastStep::Ask) => Ok((self.encoding, VectoredBody::default())),
+            _ => self.encoding.encode(args, missing),
+        };
         let (encoding, body) = with_size_limit(local_node.mesh.limits().max_body, encode)?;
         self.encoding = encoding;
 
         let key = encoding.key(self.key);
         let mut request = Request::new(plan.wire_id(), key, body.first, self.time_budget);
         request.headers = encoding.add_fields(&plan.headers);
+        if matches!(encoding, NegotiatedEncoding::Samples(_)) {
+            request.headers.take_field::<CastTerms>();
+        }
         if let Some(options) = &plan.streams {
             if let Some(limit) = options.declared_limit {
                 request.headers.set_field(&StreamLimit(limit));

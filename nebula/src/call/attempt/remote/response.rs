@@ -1,6 +1,7 @@
 //! Converts a response into the result of the attempt.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use macula::rpc::{self, Headers, Phase, Reason, ReplyItems, Response, RpcError};
@@ -9,9 +10,9 @@ use tokio::time::Instant;
 use super::RemoteAttempt;
 use crate::call::attempt::AttemptResult;
 use crate::call::encoding::NegotiatedEncoding;
-use crate::call::plan::CallPlan;
 use crate::call::plan::calling_node::CallingNode;
 use crate::call::plan::tracked::{TrackedAttempt, take_load_report};
+use crate::call::plan::{CallPlan, CastStep};
 use crate::call::routing::failover::rules_out_crash;
 use crate::call::routing::outcome::Outcome;
 use crate::call::streams::source::{OpenedItems, OpenedStream, StreamOrigin};
@@ -46,6 +47,10 @@ impl RemoteAttempt {
         }
 
         let failure = match result {
+            Ok(_) if plan.cast == Some(CastStep::Ask) => {
+                self.report_outcome(Outcome::Inconclusive);
+                return Ok(headers);
+            }
             Ok(body) => {
                 self.take_reports(&mut headers, plan);
                 match self.read_reply(&body, &mut headers, local_node, plan, payload) {
@@ -186,7 +191,8 @@ impl RemoteAttempt {
         if is_positional { self.response.take_plain_reply() } else { None }
     }
 
-    /// Like [`finish`](Self::finish), for a plain reply that has arrived `at` this time.
+    /// Like [`finish`](Self::finish), for a plain reply that has arrived `at` this time. Returns the
+    /// duration of the attempt.
     #[inline]
     pub(crate) fn finish_plain(
         &mut self,
@@ -195,31 +201,33 @@ impl RemoteAttempt {
         local_node: &CallingNode,
         plan: &CallPlan,
         payload: &mut dyn CallPayload,
-    ) -> AttemptResult {
+    ) -> Result<Duration, Box<FailedAttempt>> {
         if let Err(reason) = CallCodec::Postcard.read_reply(body, payload) {
             self.report_outcome(Outcome::Completed);
             return Err(self.failed_attempt(Failure::Undecodable(reason), local_node, plan));
         }
 
-        self.record_reply(plan, at, None);
-        Ok(Headers::new())
+        Ok(self.record_reply(plan, at, None))
     }
 
     /// Reports a reply to the router, the latency estimate and the statistics. `error` holds the
-    /// reply if it is a method error.
+    /// reply if it is a method error. Returns the duration of the attempt.
     #[inline]
     pub(in crate::call::attempt) fn record_reply(
         &mut self,
         plan: &CallPlan,
         at: Instant,
         error: Option<&mut dyn CallPayload>,
-    ) {
-        self.report_outcome(Outcome::from_reply(error.is_some()));
-        let Some(history) = &plan.history else { return };
+    ) -> Duration {
         let elapsed = at.saturating_duration_since(self.began);
+        let Some(history) = &plan.history else { return elapsed };
+        self.ticket.take_if(|ticket| history.router.ignores_success(*ticket));
+        self.report_outcome(Outcome::from_reply(error.is_some()));
+
         history.latency.observe(&self.target.id, elapsed);
         if let Some(recorder) = plan.recorder() {
             recorder.replied(&self.target, elapsed, at, error);
         }
+        elapsed
     }
 }

@@ -18,7 +18,7 @@ use crate::call::error::attempt::Executed;
 use crate::call::error::attempt_log::AttemptLog;
 use crate::call::outcome::counters;
 use crate::call::outcome::failed::FailedAttempt;
-use crate::call::plan::TargetFilter;
+use crate::call::plan::{CastStep, TargetFilter};
 use crate::call::routing::failover::{MAX_ATTEMPTS, RetryDecision, RetryInfo, RetryLimit};
 use crate::call::routing::race::InFlight;
 use crate::contract::payload::values::CallPayload;
@@ -41,6 +41,9 @@ impl CallDriver {
         payload: &mut dyn CallPayload,
     ) -> Option<NextStep> {
         error.reclassify_decode_error(&self.plan.method);
+        if self.plan.cast == Some(CastStep::Send) {
+            self.apply_cast_rules(&mut error);
+        }
         if let Some(input) = &self.input {
             self.log.set_input_awaited(input.progress().is_awaited());
         }

@@ -16,22 +16,24 @@ use std::task::{Context, Poll};
 
 use futures_util::FutureExt as _;
 use macula::identity::NodeId;
-use macula::rpc::DeadlineBudget;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::sleep_until;
 
 use super::{CallDriver, CandidateSearch};
 use crate::call::attempt::RunningAttempt;
 use crate::call::candidates::cancelled;
 use crate::call::error::CallError;
+use crate::call::plan::CastStep;
 use crate::call::plan::calling_node::in_runtime;
-use crate::contract::fields::CastTerms;
 use crate::contract::info::policy::Policy;
 use crate::contract::info::sticky_key::StickyKey;
 use crate::serve::admission::sequencer::{Hops, Position, Ticket};
 
 impl CallDriver {
-    /// A hash of the service and the key. `None` unless the call is pinned.
+    /// A hash of the service and the key. `None` unless the call is pinned, and can run a method.
     fn order_key(&self) -> Option<u64> {
+        if self.plan.cast == Some(CastStep::Ask) {
+            return None;
+        }
         let Policy::Pinned(key) = self.plan.policy else { return None };
         Some(key.as_u64() ^ StickyKey::of(self.plan.method.names().0).as_u64())
     }
@@ -45,7 +47,7 @@ impl CallDriver {
     }
 
     /// Makes later calls of the same key wait for this one.
-    pub(super) fn take_ticket(&mut self) {
+    pub(in crate::call) fn take_ticket(&mut self) {
         if self.sequencer_ticket.is_none()
             && let Some((local_node, key)) = self.local_node.as_ref().zip(self.order_key())
         {
@@ -77,19 +79,6 @@ impl CallDriver {
     ) -> Result<(), CallError> {
         let Some(ticket) = &self.sequencer_ticket else { return Ok(()) };
         let turn = poll_fn(|cx| poll_turn(ticket, cx));
-
-        let is_cast_with_backpressure = self.plan.headers.field::<CastTerms>().is_some();
-        if is_cast_with_backpressure {
-            // Time spent in a queue does not count against the timeout of such a cast, so its
-            // deadline is postponed by the duration of the wait.
-            let began = Instant::now();
-            turn.await;
-            let budget = self.plan.time_budget;
-            let deadline = budget.deadline() + began.elapsed();
-            self.plan.time_budget =
-                DeadlineBudget::new(deadline, budget.room(), budget.extensions());
-            return Ok(());
-        }
 
         let error: fn(_) -> _ = tokio::select! {
             biased;
@@ -124,7 +113,7 @@ impl CallDriver {
         self.candidates.route.as_ref()?.hops(&self.local_node.as_ref()?.mesh, node)
     }
 
-    pub(crate) fn is_proxied(&self) -> bool {
+    fn is_proxied(&self) -> bool {
         self.candidates.route.is_some() || self.plan.via.is_exclusive()
     }
 

@@ -141,15 +141,13 @@ pub(super) fn deadlines(history: &History) -> Verdict {
 /// A handler's deadline is no later than its caller's, however many hops lie between them.
 pub(super) fn handler_deadline(history: &History) -> Verdict {
     forbid(history, "gave a handler more time than they had", |request| {
-        // Each attempt of stored work has its own timeout. A request carries its remaining time,
-        // from which no node can subtract how long it was stuck in the network.
-        let is_restarted = history.contract.completion == Completion::Stored
-            || faults(history, request).any(|fault| fault.kind.disconnects());
-        // The timeout of a cast may start after its wait for a window, which `deadlines` bounds.
-        let sent = match (&request.returned, history.contract.completion) {
-            (Some((dispatched, _)), Completion::Queued) => *dispatched,
-            _ => request.started + request.startup,
-        };
+        // Each attempt of stored work has its own timeout, and that of a cast starts with its method.
+        // A request carries its remaining time, from which no node can subtract how long it was stuck
+        // in the network.
+        let is_restarted =
+            matches!(history.contract.completion, Completion::Stored | Completion::Queued)
+                || faults(history, request).any(|fault| fault.kind.disconnects());
+        let sent = request.started + request.startup;
         let timeout = history.contract.timeout;
         !request.is_neglected
             && request.executions.iter().any(|handler| {

@@ -2,6 +2,7 @@
 //! the load, the run drops the condition's future and calls [`World::repair`].
 
 mod intermediaries;
+mod many_senders;
 mod neighbours;
 mod nodes;
 mod operator;
@@ -74,6 +75,7 @@ pub(crate) const CONDITIONS: &[Condition] = &[
     condition("hung_method", Neighbour, 2, |it, _| neighbours::hung_method(it).boxed()),
     condition("stalled_reader", Neighbour, 3, |it, _| neighbours::stalled_reader(it).boxed()),
     condition("searches", Neighbour, 10, |it, _| neighbours::search(it).boxed()).at(FULL_RATE),
+    condition("many_senders", Neighbour, 35, |it, _| many_senders::flood(it).boxed()),
     // Everything is replaced while the caller is offline.
     condition("hop_replacement", Nodes, 75, |it, _| hop::replace(it).boxed()).at(0.5),
 ];

@@ -234,13 +234,11 @@ pub(super) fn rows() -> Vec<Case> {
             }
         }),
         row(
-            "DeadlineBudget::new DeadlineBudget::extend CallControl::extend \
-             CallControl::limit_extensions",
+            "DeadlineBudget::new DeadlineBudget::extend CallControl::extend",
             ["at least one microsecond", WORKS],
             async |_, x| {
                 let mut budget = DeadlineBudget::new(Instant::now() + SECOND, x.time(), x.u32());
                 let control = CallControl::new(budget);
-                control.limit_extensions(x.time(), x.u32());
                 let extended = control.extend(x.time());
                 assert_eq!(budget.extend(x.time(), Instant::now()), extended);
                 Ok(extended.map(drop)?)
