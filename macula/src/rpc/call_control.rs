@@ -291,7 +291,7 @@ impl CallControl {
     /// Whether the call has been [cancelled](Self::cancelled).
     #[inline]
     pub fn is_cancelled(&self) -> bool {
-        self.has(CANCELLED) || self.0.cancelled.get().is_some_and(CancellationToken::is_cancelled)
+        self.has(CANCELLED)
     }
 
     /// Whether the call has been [stopped](Self::stopped).

@@ -216,10 +216,53 @@ impl FieldReader {
     }
 }
 
+/// The fixed fields of a request, which are cheaper to assemble here than in a growing buffer.
+pub(super) struct Head {
+    bytes: [u8; 64],
+    len: usize,
+}
+
+impl Head {
+    #[inline(always)]
+    pub(super) fn new() -> Self {
+        Self { bytes: [0; 64], len: 0 }
+    }
+
+    #[inline(always)]
+    pub(super) fn put<const N: usize>(&mut self, field: [u8; N]) {
+        if let Some(space) = self.bytes.get_mut(self.len..).and_then(<[u8]>::first_chunk_mut) {
+            *space = field;
+        }
+        self.len += N;
+    }
+
+    #[inline(always)]
+    pub(super) fn put_varint(&mut self, mut value: u64) {
+        while value >= 0x80 {
+            self.put([value as u8 | 0x80]);
+            value >>= 7;
+        }
+        self.put([value as u8]);
+    }
+
+    /// Copying all bytes and dropping the unused ones is faster than a copy of a variable length.
+    #[inline(always)]
+    pub(super) fn append_to(&self, out: &mut Vec<u8>) {
+        let end = out.len() + self.len;
+        out.extend_from_slice(&self.bytes);
+        out.truncate(end);
+    }
+}
+
+/// A duration in microseconds, or the largest number.
+#[inline]
+pub(super) fn micros(duration: Duration) -> u64 {
+    duration.as_secs().saturating_mul(1_000_000).saturating_add(duration.subsec_micros().into())
+}
+
 #[inline]
 pub(super) fn put_micros(out: &mut Vec<u8>, duration: Duration) {
-    let whole_seconds = duration.as_secs().saturating_mul(1_000_000);
-    put_varint(out, whole_seconds.saturating_add(duration.subsec_micros().into()));
+    put_varint(out, micros(duration));
 }
 
 #[inline]

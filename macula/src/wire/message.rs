@@ -2,7 +2,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::frame::{FieldReader, put_micros, put_varint, total_len};
+use super::frame::{FieldReader, Head, micros, put_micros, put_varint, total_len};
 use super::{
     FleetMessage, Headers, LinkMessage, ReplyStatus, TrustMessage, WireError, link_message,
     trust_message,
@@ -159,18 +159,20 @@ impl Message {
                 headers,
                 body,
             } => {
-                out.reserve(MAX_FIXED_BYTES + headers.block_len() + body.len());
-                out.push(if headers.is_blank() {
+                let mut head = Head::new();
+                head.put([if headers.is_blank() {
                     kind::REQUEST
                 } else {
                     kind::REQUEST_WITH_HEADERS
-                });
-                put_varint(out, *id);
-                out.extend_from_slice(&method.to_le_bytes());
-                out.extend_from_slice(key);
-                put_micros(out, *remaining);
-                put_micros(out, *extension_budget);
-                put_varint(out, u64::from(*extensions));
+                }]);
+                head.put_varint(*id);
+                head.put(method.to_le_bytes());
+                head.put(*key);
+                head.put_varint(micros(*remaining));
+                head.put_varint(micros(*extension_budget));
+                head.put_varint(u64::from(*extensions));
+                out.reserve(MAX_FIXED_BYTES + headers.block_len() + body.len());
+                head.append_to(out);
                 put_headers(out, headers);
                 out.extend_from_slice(body);
             }

@@ -49,6 +49,8 @@ pub struct WorkMeter {
     running: Mutex<RunningUnits>,
     /// The length of `running`. Written under its lock, and read without.
     running_count: AtomicUsize,
+    /// The pending calls of a fast method, which are not among the `running` units.
+    untracked_count: AtomicUsize,
     /// Successes without a duration, since the last window.
     deliveries: AtomicU64,
     /// How many sources were noted in this second.
@@ -77,6 +79,7 @@ impl WorkMeter {
             store,
             running: Mutex::default(),
             running_count: AtomicUsize::new(0),
+            untracked_count: AtomicUsize::new(0),
             deliveries: AtomicU64::new(0),
             noted_sources: AtomicUsize::new(0),
             remote_errors: AtomicU64::new(0),
@@ -120,7 +123,18 @@ impl WorkMeter {
     }
 
     pub(crate) fn running_count(&self) -> usize {
-        self.running_count.load(Relaxed)
+        self.running_count.load(Relaxed) + self.untracked_count.load(Relaxed)
+    }
+
+    /// Counts a running call that has no unit, until [`end_untracked`](Self::end_untracked).
+    #[inline]
+    pub(crate) fn begin_untracked(&self) {
+        self.untracked_count.fetch_add(1, Relaxed);
+    }
+
+    #[inline]
+    pub(crate) fn end_untracked(&self) {
+        self.untracked_count.fetch_sub(1, Relaxed);
     }
 
     /// Summarizes all tracked units, including the calls that still wait in an actor's mailbox.

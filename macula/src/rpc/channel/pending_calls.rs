@@ -152,11 +152,19 @@ impl Channel {
     pub(super) async fn enforce_deadlines(self: Arc<Self>) {
         // Nothing would end a handler without this timer, whose I/O thread may exit first.
         let _abort = DropGuard::new(&self, |channel| channel.abort_handlers());
+        let mut services_version = self.server.services_version();
 
         loop {
             let is_closed = self.link.is_closed();
             if is_closed && self.running.is_empty() {
                 return;
+            }
+
+            // Created first, so that no change after the comparison is missed.
+            let services_changed = self.server.services_changed.notified();
+            let version = self.server.services_version();
+            if std::mem::replace(&mut services_version, version) != version {
+                self.running.unbind();
             }
 
             let outgoing = self.calls().next_check.filter(|_| !is_closed);
@@ -172,9 +180,7 @@ impl Channel {
                 biased;
                 () = self.link.closed.cancelled(), if !is_closed => {}
                 () = self.server.stopped.cancelled(), if is_closed => return,
-                () = self.server.services_changed.notified(), if incoming.is_some() => {
-                    self.running.unbind();
-                }
+                () = services_changed, if incoming.is_some() => {}
                 () = self.rescheduled.notified() => {}
                 () = next_check => {
                     let now = Instant::now();

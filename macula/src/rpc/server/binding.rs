@@ -92,7 +92,7 @@ impl Channel {
 
 impl super::RpcServer {
     #[inline]
-    fn services_version(&self) -> u64 {
+    pub(in crate::rpc) fn services_version(&self) -> u64 {
         self.services_version.load(Ordering::Acquire)
     }
 }

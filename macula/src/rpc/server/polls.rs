@@ -85,11 +85,6 @@ impl BlockingHistory {
         }
     }
 
-    /// Notes that a call of a method that seemed fast is still running after [`FAST_CALL`].
-    pub(super) fn record_slow_call(&self) {
-        self.record_pending_call(false);
-    }
-
     /// Counts a starting call, and returns whether to treat it as blocking.
     pub(super) fn count_call(&self) -> bool {
         let calls_left = self.blocking_calls_left.load(Relaxed);

@@ -233,7 +233,7 @@ impl Worker {
             Poll::Pending if call.control.is_stopped() => Ending::Stopped,
             Poll::Pending if now < call.control.deadline() => {
                 if has_started && !call.is_tracked && now > call.started_at + FAST_CALL {
-                    binding.method().polls.record_slow_call();
+                    call.observe(binding, now);
                     call.track();
                 }
                 return Poll::Pending;

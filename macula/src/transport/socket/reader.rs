@@ -27,15 +27,15 @@ const SHORT_READ_AHEAD: usize = 256;
 const FRAGMENT_HEAD: usize = 2;
 /// A shorter frame is copied, so that it does not keep the read buffer alive.
 const MIN_SHARED_FRAME: usize = 16 << 10;
-/// Frames of up to a third of this size share a block, which spares each an allocation.
+/// Frames that arrive together share a block of up to this size, which spares each an allocation.
 const BLOCK_BYTES: usize = 1000;
 
 pub(crate) struct SocketReader {
     /// `None` after an error or the end of the stream.
     half: Option<ReadHalf<Box<dyn ByteStream>>>,
     buffer: BytesMut,
-    /// The unused part of the current block.
-    block: BytesMut,
+    /// Short frames that were copied out of `buffer` together, with their length prefixes.
+    block: Bytes,
     pool: BufferPool,
     follows_large_frame: bool,
     pub(super) progress: Arc<SocketProgress>,
@@ -96,20 +96,40 @@ impl SocketReader {
     }
 
     /// Takes the next complete frame.
+    #[inline]
     pub(crate) fn next_frame(&mut self) -> Result<Option<Bytes>, WireError> {
+        let Some(length) = frame_length(&self.block) else { return self.next_block() };
+        self.block.advance(4);
+        Ok(Some(self.block.split_to(length)))
+    }
+
+    /// Takes the next complete frame from the buffer, and copies those that follow it too.
+    fn next_block(&mut self) -> Result<Option<Bytes>, WireError> {
         let Some(length) = self.next_length() else { return Ok(None) };
         if length > MAX_LANE_FRAME_BYTES {
             return Err(WireError::FrameTooLong { length, limit: MAX_LANE_FRAME_BYTES });
         }
-        let Some(content) = self.buffer.get(4..4 + length) else { return Ok(None) };
-        self.follows_large_frame = length >= MIN_SHARED_FRAME;
-        if !self.follows_large_frame {
-            let frame = copy_frame(content, &mut self.block);
-            self.buffer.advance(4 + length);
-            return Ok(Some(frame));
+        if self.buffer.len() < 4 + length {
+            return Ok(None);
         }
+
+        self.follows_large_frame = length >= MIN_SHARED_FRAME;
         self.buffer.advance(4);
-        Ok(Some(self.buffer.split_to(length).freeze()))
+        if self.follows_large_frame {
+            return Ok(Some(self.buffer.split_to(length).freeze()));
+        }
+
+        let limit = BLOCK_BYTES.min(self.buffer.len());
+        let frame_end =
+            |start: usize| frame_length(self.buffer.get(start..)?)?.checked_add(start + 4);
+        let mut end = length;
+        while let Some(next) = frame_end(end).filter(|next| *next <= limit) {
+            end = next;
+        }
+
+        self.block = Bytes::copy_from_slice(self.buffer.get(..end).unwrap_or_default());
+        self.buffer.advance(end);
+        Ok(Some(self.block.split_to(length)))
     }
 
     /// The slot and the length of the next frame if it is a body fragment. Call it only after
@@ -133,7 +153,7 @@ impl SocketReader {
     }
 
     fn next_length(&self) -> Option<usize> {
-        self.buffer.first_chunk().map(|prefix| u32::from_le_bytes(*prefix) as usize)
+        frame_length(&self.buffer)
     }
 
     /// Counts a frame of the peer's lane as handled.
@@ -151,15 +171,10 @@ impl SocketReader {
     }
 }
 
-fn copy_frame(content: &[u8], block: &mut BytesMut) -> Bytes {
-    if content.len() > BLOCK_BYTES / 3 {
-        return Bytes::copy_from_slice(content);
-    }
-    if !block.try_reclaim(content.len()) {
-        *block = BytesMut::with_capacity(BLOCK_BYTES);
-    }
-    block.extend_from_slice(content);
-    block.split().freeze()
+/// The length of the frame at the start of `bytes`, without its prefix.
+#[inline]
+fn frame_length(bytes: &[u8]) -> Option<usize> {
+    bytes.first_chunk().map(|prefix| u32::from_le_bytes(*prefix) as usize)
 }
 
 impl fmt::Debug for SocketReader {

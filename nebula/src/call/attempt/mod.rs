@@ -12,6 +12,7 @@ mod round_trip;
 
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use bytes::Bytes;
 use macula::identity::NodeId;
@@ -95,6 +96,13 @@ impl RunningAttempt {
         }
     }
 
+    pub(crate) fn began(&self) -> Instant {
+        match self {
+            Self::Local(attempt) => attempt.began,
+            Self::Remote(attempt) => attempt.began,
+        }
+    }
+
     /// The deadline, with the extensions that the handler has made so far.
     pub(crate) fn deadline(&self) -> Instant {
         match self {
@@ -137,13 +145,12 @@ impl RunningAttempt {
     }
 
     /// Finishes the attempt if it has succeeded remotely, and returns the reply undecoded, with the
-    /// time of its arrival. Runs no code of the application.
+    /// duration of the attempt. Runs no code of the application.
     #[inline]
-    pub(crate) fn take_success(&mut self, plan: &CallPlan) -> Option<(Bytes, Instant)> {
+    pub(crate) fn take_success(&mut self, plan: &CallPlan) -> Option<(Bytes, Duration)> {
         let Self::Remote(attempt) = self else { return None };
         let (body, at) = attempt.take_plain_reply()?;
-        attempt.record_reply(plan, at, None);
-        Some((body, at))
+        Some((body, attempt.record_reply(plan, at, None)))
     }
 
     /// Polls the attempt, which decodes its reply into the payload of `args`.

@@ -115,29 +115,21 @@ impl RequestTerms {
 }
 
 impl RemoteAttempt {
-    /// Begins the attempt at the router, with the request's `response` or a placeholder.
     #[inline(always)]
     fn new(
         plan: &CallPlan,
         target: &NodeRef,
         terms: RequestTerms,
         began: Instant,
+        ticket: Option<Ticket>,
         response: ResponseFuture,
     ) -> Self {
         if plan.cast != Some(CastStep::Ask) {
             record_attempt(&target.name);
         }
 
-        // The node's load matters only to a call that could go elsewhere.
-        let may_request_load =
-            terms.has_alternative && plan.gets_load_reports() && !plan.policy.is_pinned();
-        let ticket = Ticket::remote(began, plan.counts_for_error_rate(), may_request_load);
-
-        // If the proxy fans the call out, the attempt says nothing about its provider.
-        let is_delegated = plan.via.route.as_ref().is_some_and(|route| route.fans_out());
-        let router = plan.router().filter(|_| !is_delegated);
         Self {
-            ticket: router.map(|router| router.begin(&target.id, ticket)),
+            ticket,
             target: target.clone(),
             began,
             terms,

@@ -1,6 +1,7 @@
 //! Multicast calls that need a quorum of equal values.
 
 use std::fmt;
+use std::future::poll_fn;
 
 use futures_util::future::BoxFuture;
 
@@ -55,7 +56,11 @@ impl<'a, T: PartialEq + Send + 'a, E: Send + 'a> IntoFuture for Agreed<'a, T, E>
                 .with_coverage(call.targets.coverage.clone());
 
             let batch = 1;
-            while !machine.is_decided() && call.receive(required, batch).await {
+            while !machine.is_decided() {
+                call.launch(required);
+                if !poll_fn(|cx| call.poll_receive(cx, batch)).await {
+                    break;
+                }
                 for (TargetResult { index, result, elapsed, .. }, is_success) in
                     call.take_results(&classifier)
                 {

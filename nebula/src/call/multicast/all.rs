@@ -1,6 +1,7 @@
 //! Multicast calls that wait for every target.
 
 use std::fmt;
+use std::future::poll_fn;
 
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream, Stream, StreamExt};
@@ -132,16 +133,18 @@ async fn step<T, E>(
     all: Option<StreamedAll<'_, T, E>>,
 ) -> Option<(Vec<Entry<T, E>>, Option<StreamedAll<'_, T, E>>)> {
     let mut all = all?;
-    let next = in_runtime(all.call.local_node.clone(), async {
-        if !all.call.has_started {
-            // This is the first step, so send all requests now. Otherwise an immediate result would
-            // leave some unsent, while their timeout runs and the reader is busy with that result.
-            all.call.start();
-            all.call.in_flight.send_attempts();
+    let StreamedAll { machine, call, classifier, spans, .. } = &mut all;
+    let next = in_runtime(call.local_node.clone(), async move {
+        // The first step sends all requests. Otherwise an immediate result would leave some
+        // unsent, while their timeout runs and the reader is busy with that result.
+        let is_first = !call.has_started;
+        call.launch(machine.needed());
+        if is_first {
+            call.in_flight.send_attempts();
         }
-        all.call.step(&mut all.machine, &mut all.classifier, 1).await
+        poll_fn(move |cx| call.poll_step(machine, &*classifier, 1, cx)).await
     });
-    let has_more = in_span(all.spans.only(), next).await;
+    let has_more = in_span(spans.only(), next).await;
 
     let mut entries: Vec<_> = all.machine.drain().collect();
     if has_more {

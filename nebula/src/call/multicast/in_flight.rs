@@ -14,9 +14,10 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Wake, Waker, ready};
+use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use macula::rpc::CompletionQueue;
+use macula::rpc::{CompletionQueue, Headers};
 use tokio::task::coop::{has_budget_remaining, unconstrained};
 use tokio::time::{Instant, Sleep, sleep_until};
 
@@ -41,6 +42,8 @@ pub(super) struct InFlight {
     pub(super) nodes: Arc<[NodeRef]>,
     pub(super) requests: Requests,
     started: Instant,
+    /// How long after the start the shared request was sent.
+    pub(super) shared_after: Duration,
     /// By the index of the target. `None` before the target is called, and once it has a result.
     slots: Vec<Option<Slot>>,
     /// The number of occupied slots, and of those among them that have a waker.
@@ -96,6 +99,7 @@ impl InFlight {
             nodes,
             requests,
             started,
+            shared_after: Duration::ZERO,
             len: 0,
             with_waker: 0,
             deferred: None,
@@ -141,7 +145,7 @@ impl InFlight {
                 let deadline = attempt.running.deadline();
                 self.insert(index, Slot { attempt, waker: Some(waker) }, deadline);
             }
-            Err(error) => self.push_result(index, Err(error), Instant::now()),
+            Err(error) => self.push_result(index, Err(error)),
         }
     }
 
@@ -219,7 +223,10 @@ impl InFlight {
 
     #[inline]
     fn poll_index(&mut self, cx: &Context<'_>, batch: usize) -> Poll<usize> {
-        self.deferred.take().map_or_else(|| self.queue.poll_next(cx, batch), Poll::Ready)
+        match self.deferred.take() {
+            Some(index) => Poll::Ready(index),
+            None => self.queue.poll_next(cx, batch),
+        }
     }
 
     /// Takes the next result if it is a success, without decoding it. Resolves to `None` if no
@@ -236,14 +243,14 @@ impl InFlight {
         let (Some(slot), Ok(request)) = (&mut self.slots[index], self.requests.get(index)) else {
             return self.poll_encoded_success(cx);
         };
-        let Some((body, at)) = slot.attempt.running.take_success(&request.plan) else {
+        let Some((body, elapsed)) = slot.attempt.running.take_success(&request.plan) else {
             self.deferred = Some(index);
             return Poll::Ready(None);
         };
 
         let reply = EncodedReply {
             body,
-            elapsed: at.saturating_duration_since(self.started),
+            elapsed: self.shared_after + elapsed,
             is_idempotent: request.plan.method.is_idempotent(),
             new_payload: request.new_reply_payload,
         };
@@ -252,37 +259,51 @@ impl InFlight {
     }
 
     /// Polls the attempt of a target. Returns whether the task must yield to other tasks.
+    #[inline]
     fn advance(&mut self, index: usize) -> bool {
+        let (Some(slot), Ok(request)) = (&mut self.slots[index], self.requests.get(index)) else {
+            return false;
+        };
+        let mut payload = self.spare_payload.take().unwrap_or_else(request.new_reply_payload);
+        let is_shared = slot.waker.is_none();
+        let reply = if is_shared { slot.attempt.take_reply(request, &mut *payload) } else { None };
+
+        match reply {
+            Some(Ok(elapsed)) => self.results.push_back(TargetResult {
+                index,
+                result: Ok(payload),
+                elapsed: self.shared_after + elapsed,
+                headers: Headers::new(),
+            }),
+            Some(Err(error)) => self.push_result(index, Err(error)),
+            None => return self.poll_attempt(index, payload),
+        }
+        self.remove(index);
+        false
+    }
+
+    /// Continues [`advance`](Self::advance) for an attempt that may have to wait again.
+    #[inline(never)]
+    fn poll_attempt(&mut self, index: usize, mut payload: Box<dyn CallPayload>) -> bool {
         let (Some(slot), Ok(request)) = (&mut self.slots[index], self.requests.get_mut(index))
         else {
             return false;
         };
-        let mut payload = self.spare_payload.take().unwrap_or_else(request.new_reply_payload);
+        self.with_waker += usize::from(slot.waker.is_none());
+        let slot_waker = slot.waker.get_or_insert_with(|| SlotWaker::new(&self.queue, index));
+        slot_waker.is_queued.swap(false, Ordering::AcqRel);
 
-        // Only a response that is no plain reply can make the attempt wait again.
-        let (result, at) = match slot.attempt.take_reply(request, &mut *payload) {
-            Some(finished) => finished,
-            None => {
-                let new_waker = || {
-                    self.with_waker += 1;
-                    SlotWaker::new(&self.queue, index)
-                };
-                let slot_waker = slot.waker.get_or_insert_with(new_waker);
-                slot_waker.is_queued.swap(false, Ordering::AcqRel);
-                let waker = Waker::from(Arc::clone(slot_waker));
-                let cx = &mut Context::from_waker(&waker);
-                let Poll::Ready(result) = slot.attempt.poll(request, &mut *payload, cx) else {
-                    self.spare_payload = Some(payload);
+        let waker = Waker::from(Arc::clone(slot_waker));
+        let cx = &mut Context::from_waker(&waker);
+        let Poll::Ready(result) = slot.attempt.poll(request, &mut *payload, cx) else {
+            self.spare_payload = Some(payload);
 
-                    // An attempt that has woken itself would be polled again immediately.
-                    return slot_waker.is_queued.load(Ordering::Acquire) || !has_budget_remaining();
-                };
-                (result, Instant::now())
-            }
+            // An attempt that has woken itself would be polled again immediately.
+            return slot_waker.is_queued.load(Ordering::Acquire) || !has_budget_remaining();
         };
 
         self.remove(index);
-        self.push_result(index, result.map(|headers| (payload, headers)), at);
+        self.push_result(index, result.map(|headers| (payload, headers)));
         false
     }
 
@@ -307,17 +328,22 @@ impl InFlight {
 
         // `earliest` is rebuilt from the targets that stay in flight.
         for index in 0..self.slots.len() {
-            // A response may have arrived since the queue was drained.
-            let running = self.slots[index].as_ref().map(|slot| &slot.attempt.running);
-            if matches!(running, Some(RunningAttempt::Remote(remote)) if remote.has_response()) {
+            let Some(Slot { attempt, .. }) = &self.slots[index] else { continue };
+            let deadline = attempt.running.deadline();
+            let is_expired = attempt.running.expire(now);
+
+            // A response may have arrived since the queue was drained. Checked last, because its
+            // slot no longer has the extended deadline.
+            if matches!(&attempt.running, RunningAttempt::Remote(remote) if remote.has_response()) {
                 self.advance(index);
             }
 
-            let Some(Slot { attempt, .. }) = &self.slots[index] else { continue };
-            if attempt.running.expire(now) {
+            if self.slots[index].is_none() {
+                continue;
+            }
+            if is_expired {
                 self.cancel(index, Outcome::TimedOut);
             } else {
-                let deadline = attempt.running.deadline();
                 self.earliest = Some(self.earliest.unwrap_or(deadline).min(deadline));
             }
         }
@@ -333,7 +359,7 @@ impl InFlight {
                 CallError::Cancelled
             };
             let error = error(self.unanswered_log(&self.nodes[index], outcome));
-            self.push_result(index, Err(error), Instant::now());
+            self.push_result(index, Err(error));
         }
     }
 
@@ -345,9 +371,8 @@ impl InFlight {
         self.remove(index);
     }
 
-    #[inline]
-    fn push_result(&mut self, index: usize, reply: AttemptReply, at: Instant) {
-        let elapsed = at.saturating_duration_since(self.started);
+    fn push_result(&mut self, index: usize, reply: AttemptReply) {
+        let elapsed = self.started.elapsed();
         let (result, headers) = split_headers(reply);
         self.results.push_back(TargetResult { index, result, elapsed, headers });
     }

@@ -8,7 +8,7 @@
 //! Dropping the future before then cancels all attempts.
 //!
 //! A `FanoutCall` does the I/O, and knows no method's types. The sans-I/O `FanoutMachine` in
-//! [`call::quorum`](super::quorum) counts the results and *decides* the call. `step` connects the
+//! [`call::quorum`](super::quorum) counts the results and *decides* the call. `poll_step` connects the
 //! two: it receives results, has the `ReplyClassifier` decode them, and passes them to the machine.
 
 pub(crate) mod agreed;
@@ -29,6 +29,7 @@ use std::any::Any;
 use std::future::poll_fn;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use macula::rpc::Headers;
@@ -64,6 +65,8 @@ pub(crate) struct FanoutCall {
     method: CalledMethod,
     targets: Targets,
     started: Instant,
+    /// When the targets were known.
+    prepared_at: Instant,
     has_started: bool,
     in_flight: InFlight,
     /// Whether in-flight attempts are cancelled or run to completion once the result is decided.
@@ -93,6 +96,7 @@ impl FanoutCall {
             method,
             targets,
             started,
+            prepared_at: started,
             has_started: false,
             stragglers: Stragglers::Finish,
             straggler_budget: None,
@@ -116,18 +120,21 @@ impl FanoutCall {
     /// the number of replies for which the task is woken.
     // The predicate need not be `Sync`, so `classifier` is borrowed mutably to keep the future
     // `Send`.
-    async fn step<T, E>(
+    /// Passes the next results to the machine, and resolves to whether the call continues. `batch`
+    /// is the number of replies for which the task is woken. Call [`launch`](Self::launch) first.
+    #[inline]
+    fn poll_step<T, E>(
         &mut self,
         machine: &mut FanoutMachine<T, E>,
-        classifier: &mut ReplyClassifier<'_, T, E>,
+        classifier: &ReplyClassifier<'_, T, E>,
         batch: usize,
-    ) -> bool {
-        if !self.receive(machine.needed(), batch).await {
+        cx: &mut Context<'_>,
+    ) -> Poll<bool> {
+        if !ready!(self.poll_receive(cx, batch)) {
             machine.on_deadline();
-            return false;
+            return Poll::Ready(false);
         }
-        let decision = machine.on_replies(self.take_results(classifier));
-        decision.is_none()
+        Poll::Ready(machine.on_replies(self.take_results(classifier)).is_none())
     }
 
     /// Runs the call until it is decided, and converts the final state machine with `result`.
@@ -141,12 +148,17 @@ impl FanoutCall {
         result: impl FnOnce(FanoutMachine<T, E>, Duration, &dyn Fn(usize, &NodeRef) -> AttemptLog) -> R,
     ) -> R {
         let mut machine = machine.with_coverage(self.targets.coverage.clone());
-        loop {
-            let batch = machine.results_until_decision();
-            if !self.step(&mut machine, &mut classifier, batch).await {
-                break;
+        self.launch(machine.needed());
+
+        // The predicate need not be `Sync`, so the closure borrows it mutably to stay `Send`.
+        let (call, state, classifier) = (&mut *self, &mut machine, &mut classifier);
+        let decided = poll_fn(move |cx| {
+            while ready!(call.poll_step(state, classifier, state.results_until_decision(), cx)) {
+                call.launch(state.needed());
             }
-        }
+            Poll::Ready(())
+        });
+        decided.await;
 
         let unanswered = |index, node: &NodeRef| {
             let was_called = self.in_flight.bytes(index).is_some();
@@ -156,17 +168,28 @@ impl FanoutCall {
                 AttemptLog::default()
             }
         };
-        result(machine, self.started.elapsed(), &unanswered)
+        // Only a target without a result takes its time from the call.
+        let elapsed = if machine.is_complete() { Duration::ZERO } else { self.started.elapsed() };
+        result(machine, elapsed, &unanswered)
     }
 
-    /// Starts the call if it has not started, calls the spares that `needed` more successes
-    /// require, and [waits for results](InFlight::poll_results). Resolves to false if no more can
-    /// arrive.
-    fn receive(&mut self, needed: usize, batch: usize) -> impl Future<Output = bool> {
-        self.start();
-        self.call_spares(needed);
+    /// Starts the call if it has not started, and calls the spares that `needed` more successes
+    /// require.
+    #[inline]
+    fn launch(&mut self, needed: usize) {
+        if !std::mem::replace(&mut self.has_started, true) {
+            self.start();
+        }
+        if self.spares.is_some() {
+            self.call_spares(needed);
+        }
+    }
+
+    /// [Waits for results](InFlight::poll_results). Resolves to false if no more can arrive.
+    #[inline]
+    fn poll_receive(&mut self, cx: &mut Context<'_>, batch: usize) -> Poll<bool> {
         let hedge_at = self.spares.as_ref().map(|spares| spares.hedge_at);
-        poll_fn(move |cx| self.in_flight.poll_results(cx, batch, hedge_at))
+        self.in_flight.poll_results(cx, batch, hedge_at)
     }
 
     /// Yields the decoded results, each with whether it counts as a success.

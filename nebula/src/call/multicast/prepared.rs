@@ -82,7 +82,8 @@ impl PreparedCall {
 
             // The search may have used up the timeout. Fail the call here, because a rolling call
             // restarts the timeout for each target and would not notice.
-            if precheck.is_ok() && Instant::now() >= plan.time_budget.deadline() {
+            let prepared_at = Instant::now();
+            if precheck.is_ok() && prepared_at >= plan.time_budget.deadline() {
                 precheck = Err(CallError::Deadline(AttemptLog::default()));
             }
 
@@ -101,6 +102,7 @@ impl PreparedCall {
             call.stragglers = spec.stragglers(kind);
             call.straggler_budget = spec.rare_options().find_map(|rare| rare.straggler_budget);
             call.record = Some(record);
+            call.prepared_at = prepared_at;
             call
         });
 
@@ -183,17 +185,14 @@ impl PreparedCall {
 }
 
 impl FanoutCall {
-    /// Calls each target, except for the spares of a hedged call. Does nothing the second time.
+    /// Calls each target, except for the spares of a hedged call.
     pub(super) fn start(&mut self) {
-        if std::mem::replace(&mut self.has_started, true) {
-            return;
-        }
-
+        self.in_flight.shared_after = self.prepared_at.saturating_duration_since(self.started);
         let requests = &mut self.in_flight.requests;
         let is_hedged = requests.shared().is_some_and(|request| request.plan.hedge.is_some());
         let can_share = !is_hedged && requests.shared().is_some() && self.targets.routes.is_empty();
         let mut shared = match requests.iter_mut().next() {
-            Some(request) if can_share => request.share(&self.targets.nodes),
+            Some(request) if can_share => request.share(&self.targets.nodes, self.prepared_at),
             _ => None,
         };
 

@@ -7,6 +7,7 @@ use std::future::poll_fn;
 use std::mem::DropGuard;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
@@ -14,13 +15,14 @@ use macula::rpc::{CompletionQueue, DeadlineBudget, Headers};
 use tokio::time::Instant;
 
 use super::AttemptReply;
+use crate::call::attempt::RunningAttempt;
 use crate::call::attempt::remote::request::SharedRequest;
 use crate::call::attempt::remote::{AttemptOptions, RemoteAttempt};
-use crate::call::attempt::{AttemptResult, RunningAttempt};
 use crate::call::encoding::encoded_args::{Arguments, EncodedArgs};
 use crate::call::error::CallError;
 use crate::call::error::attempt::Outcome;
 use crate::call::error::attempt_log::AttemptLog;
+use crate::call::outcome::failed::FailedAttempt;
 use crate::call::plan::CallPlan;
 use crate::call::plan::calling_node::CallingNode;
 use crate::call::plan::proxy::{Launch, ProxyRoute};
@@ -106,10 +108,10 @@ impl Requests {
 
 impl Request {
     /// Builds the request once for all `targets`. Returns `None` if each needs its own.
-    pub(super) fn share(&mut self, targets: &[NodeRef]) -> Option<SharedRequest> {
+    pub(super) fn share(&mut self, targets: &[NodeRef], began: Instant) -> Option<SharedRequest> {
         let payload = self.payload.as_deref_mut()?;
         let mut args = Arguments { payload, encoded: &mut self.args, is_retained: true };
-        SharedRequest::new(self.local_node.as_ref()?, &self.plan, targets, &mut args)
+        SharedRequest::new(self.local_node.as_ref()?, &self.plan, targets, &mut args, began)
     }
 
     /// See [`RemoteAttempt::start_shared`].
@@ -213,22 +215,23 @@ impl TargetAttempt {
         let plan = self.own_plan.as_ref().unwrap_or(&request.plan);
         let mut args = Arguments { payload, encoded: &mut request.args, is_retained: true };
         let result = ready!(self.running.poll(request.local_node.as_ref(), plan, &mut args, cx));
-        Poll::Ready(into_call_result(result, plan))
+        Poll::Ready(result.map_err(|failed| into_call_error(*failed, plan)))
     }
 
-    /// Like [`poll`](Self::poll), if a plain reply has arrived. Also returns when it did.
+    /// Like [`poll`](Self::poll), if a plain reply to the shared request has arrived. Returns the
+    /// duration of the attempt.
     #[inline]
     pub(super) fn take_reply(
         &mut self,
         request: &Request,
         payload: &mut dyn CallPayload,
-    ) -> Option<(Result<Headers, CallError>, Instant)> {
+    ) -> Option<Result<Duration, CallError>> {
         let RunningAttempt::Remote(attempt) = &mut self.running else { return None };
-        let local_node = request.local_node.as_ref()?;
+        let Request { local_node, plan, .. } = request;
+        let local_node = local_node.as_ref()?;
         let (body, at) = attempt.take_plain_reply()?;
-        let plan = self.own_plan.as_ref().unwrap_or(&request.plan);
         let result = attempt.finish_plain(&body, at, local_node, plan, payload);
-        Some((into_call_result(result, plan), at))
+        Some(result.map_err(|failed| into_call_error(*failed, plan)))
     }
 
     /// Counts an attempt that is about to be dropped, if that is because its call has timed out.
@@ -243,11 +246,8 @@ impl TargetAttempt {
 }
 
 /// A target gets one attempt, so the failure of that is the target's error.
-#[inline]
-fn into_call_result(result: AttemptResult, plan: &CallPlan) -> Result<Headers, CallError> {
-    result.map_err(|failed| {
-        plan.recorder().inspect(|recorder| recorder.unanswered(&failed.attempt));
-        let log = AttemptLog::default().proxied(plan.via.is_exclusive());
-        failed.into_call_error(&plan.method, log)
-    })
+#[cold]
+fn into_call_error(failed: FailedAttempt, plan: &CallPlan) -> CallError {
+    plan.recorder().inspect(|recorder| recorder.unanswered(&failed.attempt));
+    failed.into_call_error(&plan.method, AttemptLog::default().proxied(plan.via.is_exclusive()))
 }

@@ -199,6 +199,11 @@ impl<T, E> FanoutMachine<T, E> {
         self.sets.push(QuorumSet { members, needed: required, outstanding, timed_out: 0 });
     }
 
+    /// Whether every target has a result.
+    pub(crate) fn is_complete(&self) -> bool {
+        self.outstanding == 0
+    }
+
     /// The least number of further results that can complete the call.
     pub(crate) fn needed(&self) -> usize {
         let Some(required) = self.required else { return self.outstanding };

@@ -182,6 +182,21 @@ impl Router {
         ticket
     }
 
+    /// Like [`begin`](Self::begin), for an attempt of a call to all nodes. That adds the same load
+    /// to each, so the attempt matters only as the probe of an ejected node.
+    #[inline]
+    pub(crate) fn begin_multicast(&self, node: &NodeId, ticket: Ticket) -> Ticket {
+        if self.service.has_failures.load(Relaxed) { self.begin(node, ticket) } else { ticket }
+    }
+
+    /// Whether a success with this ticket would change nothing, and so need not be reported.
+    #[inline]
+    pub(crate) fn ignores_success(&self, ticket: Ticket) -> bool {
+        !(ticket.is_counted_in_flight
+            || ticket.counts_for_error_rate
+            || self.service.has_failures.load(Relaxed))
+    }
+
     /// Records the end of an attempt with this deadline. A success does not read the `clock`.
     #[inline]
     pub(crate) fn end(

@@ -84,6 +84,8 @@ pub(super) struct CallRunner {
     has_same_types: bool,
     /// The method's meter, once a call has had to wait.
     meter: Option<Arc<WorkMeter>>,
+    /// Whether the meter counts the current call, without listing it.
+    is_untracked: bool,
 
     /// The current call. It is dropped before its values.
     call: RunningCall,
@@ -103,6 +105,7 @@ impl CallRunner {
             method_index,
             has_same_types,
             meter: None,
+            is_untracked: false,
             call: RunningCall::default(),
             values: None,
             format: ReplyFormat { encoding: CallEncoding::SameTypes, max_body: 0 },
@@ -175,6 +178,10 @@ impl CallRunner {
         if !is_success && self.meter.is_none() {
             self.meter = Some(served.meter(method_index));
         }
+        if let Some(meter) = self.meter.as_ref().filter(|_| polled.is_pending()) {
+            meter.begin_untracked();
+            self.is_untracked = true;
+        }
         polled.map(|result| self.finish(result))
     }
 
@@ -207,6 +214,7 @@ impl CallRunner {
     /// Encodes the result of the call, and prepares for the next.
     #[inline]
     fn finish(&mut self, result: Result<Headers, Box<Failure>>) -> Reply {
+        self.end_untracked();
         let Self { call, values: Some(values), meter, format, .. } = self else {
             return Err(HandlerError::Draining);
         };
@@ -227,6 +235,13 @@ impl CallRunner {
         call.clear();
         values.clear();
         reply
+    }
+
+    #[inline]
+    fn end_untracked(&mut self) {
+        if std::mem::take(&mut self.is_untracked) {
+            self.meter.iter().for_each(|meter| meter.end_untracked());
+        }
     }
 
     /// Adds the load of the method at the time of the reply.
@@ -270,6 +285,7 @@ impl rpc::Runner for CallRunner {
         if let Some(meter) = &self.meter {
             self.call.track(meter);
         }
+        self.end_untracked();
     }
 }
 

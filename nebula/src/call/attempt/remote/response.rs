@@ -10,6 +10,7 @@ use tokio::time::Instant;
 use super::RemoteAttempt;
 use crate::call::attempt::AttemptResult;
 use crate::call::encoding::NegotiatedEncoding;
+use crate::call::outcome::failed::FailedAttempt;
 use crate::call::plan::calling_node::CallingNode;
 use crate::call::plan::tracked::{TrackedAttempt, take_load_report};
 use crate::call::plan::{CallPlan, CastStep};

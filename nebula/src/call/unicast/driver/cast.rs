@@ -286,7 +286,8 @@ impl CallDriver {
             return Poll::Ready(None);
         };
 
-        if let Some((_, at)) = attempt.take_success(&self.plan) {
+        if let Some((_, elapsed)) = attempt.take_success(&self.plan) {
+            let at = attempt.began() + elapsed;
             node.cast_windows.of_provider(&self.plan, attempt.progress().0).renew(None, at);
             self.running = None;
             return Poll::Ready(Some(at));
