@@ -19,6 +19,7 @@ use super::permit::Permit;
 use super::{Admission, Gate};
 use crate::identity::NodeId;
 use crate::limits::MAX_TIME_LEFT;
+use crate::rpc::call_control::CastTimeout;
 use crate::rpc::{CallControl, CastTerms, CastWindow, DeadlineBudget, Headers};
 
 /// How long a sender may use its window for casts after a successful reply. It must then ask again.
@@ -78,7 +79,7 @@ struct Cast {
     caller: Option<NodeId>,
     terms: CastTerms,
     arrived_at: Instant,
-    control: CallControl,
+    timeout: Arc<dyn CastTimeout>,
 }
 
 impl CastTerms {
@@ -183,7 +184,7 @@ impl Ledger {
             self.quick_casts = 0;
         }
         if is_success && elapsed > timeout / 4 {
-            self.casts.range(index..).for_each(|later| later.control.restart_timeout());
+            self.casts.range(index..).for_each(|later| Arc::clone(&later.timeout).restart());
         } else if is_success {
             self.quick_casts += 1;
         }
@@ -246,7 +247,7 @@ impl Gate {
             caller,
             terms,
             arrived_at: now,
-            control: control.clone(),
+            timeout: control.cast_timeout(),
         });
         drop(ledger);
         control.begin_cast(terms.timeout());

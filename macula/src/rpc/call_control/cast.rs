@@ -1,17 +1,36 @@
 //! The timeout of a cast does not run in a queue. Timers rely on deadlines that only move later, so
 //! the timeout restarts whenever it passes there, and once more when the cast leaves the queue.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::{CHANGED, CallControl, CallLifecycle, FINISHED};
+use super::{CallControlInner, CHANGED, CallControl, CallLifecycle, FINISHED};
 use crate::limits::MAX_TIME_LEFT;
 use crate::rpc::DeadlineBudget;
 
 /// Keeps a tiny timeout from making a timer spin.
 const MIN_RENEWAL: Duration = Duration::from_millis(10);
+
+/// The timeout of a cast. A gate holds it behind a trait, because the compiler would otherwise
+/// exceed its recursion limit when it checks that a user's client is `Send`.
+pub(in crate::rpc) trait CastTimeout: Send + Sync {
+    /// Restarts the timeout, unless a timer may have found it expired.
+    fn restart(self: Arc<Self>);
+}
+
+impl CastTimeout for CallControlInner {
+    fn restart(self: Arc<Self>) {
+        let control = CallControl(self);
+        let mut state = control.0.state.lock();
+        let now = Instant::now();
+        if now < state.budget.deadline() {
+            control.restart_at(&mut state, now);
+        }
+    }
+}
 
 impl CallControl {
     pub(in crate::rpc) fn begin_cast(&self, timeout: Duration) {
@@ -23,13 +42,8 @@ impl CallControl {
         self.0.state.lock().cast_timeout.is_some()
     }
 
-    /// Restarts the timeout of a cast, unless a timer may have found it expired.
-    pub(in crate::rpc) fn restart_timeout(&self) {
-        let mut state = self.0.state.lock();
-        let now = Instant::now();
-        if now < state.budget.deadline() {
-            self.restart_at(&mut state, now);
-        }
+    pub(in crate::rpc) fn cast_timeout(&self) -> Arc<dyn CastTimeout> {
+        Arc::clone(&self.0) as _
     }
 
     /// The deadline, which has not passed `now` if the call is a queued cast.

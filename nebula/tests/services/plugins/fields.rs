@@ -42,10 +42,10 @@ fn attempt(id: i64) -> JobAttempt {
 
 async fn server_and_client(cluster: &mut Cluster) -> [Node; 2] {
     let server = cluster.node("server").start().await;
-    server.serve(ChoreServer(server.clone())).await.unwrap();
+    server.serve(ChoreServer(Node::clone(&server))).await.unwrap();
     let client = cluster.node("client").start().await;
     cluster.settle().await;
-    [server, client]
+    [Node::clone(&server), Node::clone(&client)]
 }
 
 #[tokio::test(start_paused = true)]
@@ -78,7 +78,7 @@ async fn cached_reply_for_a_job_does_not_reach_other_calls() {
     let mut cluster = Cluster::new(1);
     let node = cluster.node("server").start().await;
     let cache = Cache::ttl(Duration::from_secs(3600)).method("job");
-    node.serve(Service::new(ChoreServer(node.clone())).plugin(cache)).await.unwrap();
+    node.serve(Service::new(ChoreServer(Node::clone(&node))).plugin(cache)).await.unwrap();
 
     // The priority is part of the key too, so both calls have the same.
     let chores = ChoresClient::new(&node);
