@@ -105,7 +105,7 @@ async fn straggler_finishes(stragglers: Stragglers, slow: Duration) -> bool {
     let mut call = call([fast, slow]).await;
     call.stragglers = stragglers;
 
-    assert!(call.receive(1, 1).await);
+    assert!(receive(&mut call, 1, 1).await);
     let results: Vec<_> = call
         .take_results(&ReplyClassifier { decode: decode_typed::<Next>, success: None })
         .collect();
@@ -125,7 +125,7 @@ async fn stragglers_are_cancelled_or_finish_before_the_deadline() {
 
 /// Returns the indices of the attempts that timed out.
 async fn late(call: &mut FanoutCall) -> Vec<usize> {
-    assert!(call.receive(1, 1).await);
+    assert!(receive(call, 1, 1).await);
     let results = call.in_flight.results.drain(..);
     let late = results.filter(|entry| matches!(entry.result, Err(CallError::Deadline(_))));
     late.map(|entry| entry.index).collect()
@@ -155,4 +155,10 @@ async fn attempts_with_one_deadline_expire_together() {
     let mut ended = late(&mut call).await;
     ended.sort_unstable();
     assert_eq!(ended, [0, 1]);
+}
+
+/// Starts the call if necessary, and waits for its next results.
+fn receive(call: &mut FanoutCall, needed: usize, batch: usize) -> impl Future<Output = bool> {
+    call.launch(needed);
+    std::future::poll_fn(move |cx| call.poll_receive(cx, batch))
 }
