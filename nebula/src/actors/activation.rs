@@ -56,8 +56,10 @@ impl ActivationRequest {
     ) -> Self {
         let mut calls = waiters.filter_map(MailboxWaiter::call).peekable();
         let headers = calls.peek().map(|first| first.headers.clone()).unwrap_or_default();
-        let has_backpressure = calls.peek().is_some_and(|first| first.has_backpressure);
-        Self { headers, has_backpressure, latest_deadline: calls.map(activation_deadline).max() }
+        let mut has_backpressure = false;
+        let calls = calls.inspect(|call| has_backpressure |= call.has_backpressure);
+        let latest_deadline = calls.map(activation_deadline).max();
+        Self { headers, has_backpressure, latest_deadline }
     }
 }
 
@@ -67,6 +69,10 @@ impl ActivationRequest {
 /// for all callers. So a job allows twice the time that it has already waited, up to
 /// `MAX_JOB_TIMEOUT`. The limit thus grows with each try, and a slow loader still finishes.
 fn activation_deadline(call: &WaitingCall) -> Instant {
+    // The timeout of a cast does not run while it waits.
+    if call.has_backpressure {
+        return Instant::now() + call.timeout;
+    }
     if !call.headers.has_field::<JobAttempt>() {
         return call.deadline;
     }

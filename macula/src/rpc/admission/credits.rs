@@ -34,6 +34,9 @@ const USUAL_MAX_WINDOW: usize = 256;
 const MAX_WINDOW: usize = 2048;
 /// The most casts, and the most senders, that a gate keeps.
 const MAX_CASTS: usize = 1 << 15;
+/// The most flows and casts of one node, which chooses its flows, and can reconnect.
+const MAX_FLOWS_PER_CALLER: usize = 1024;
+const MAX_CASTS_PER_CALLER: usize = 8192;
 
 /// What a gate knows of its capacity for casts, before it has measured any.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -129,6 +132,17 @@ impl Ledger {
         self.initial_capacity(gate).clamp(USUAL_MAX_WINDOW, MAX_WINDOW)
     }
 
+    fn accounts_of(&self, caller: Option<NodeId>) -> impl Iterator<Item = &Account> {
+        self.accounts.range((caller, 0)..=(caller, u32::MAX)).map(|(_, account)| account)
+    }
+
+    /// Whether the gate can keep another cast of this caller. Only a crowded gate counts them.
+    fn has_capacity_for(&self, caller: Option<NodeId>) -> bool {
+        let held = || self.accounts_of(caller).map(|account| account.casts).sum::<usize>();
+        let has_share = || caller.is_none() || held() < MAX_CASTS_PER_CALLER;
+        self.casts.len() < MAX_CASTS_PER_CALLER || (self.casts.len() < MAX_CASTS && has_share())
+    }
+
     /// Counts the sender as active. Returns `None` if there are too many.
     fn account(&mut self, gate: &Gate, sender: Sender, now: Instant) -> Option<&mut Account> {
         if self.next_sweep.is_none_or(|due| due <= now) {
@@ -144,8 +158,11 @@ impl Ledger {
             self.quickest = Duration::MAX;
         }
 
-        if self.accounts.len() >= MAX_CASTS && !self.accounts.contains_key(&sender) {
-            return None;
+        if self.accounts.len() >= MAX_FLOWS_PER_CALLER && !self.accounts.contains_key(&sender) {
+            let flows = self.accounts_of(sender.0).count();
+            if self.accounts.len() >= MAX_CASTS || flows >= MAX_FLOWS_PER_CALLER {
+                return None;
+            }
         }
         let account = self.accounts.entry(sender).or_insert(Account { casts: 0, seen_at: now });
         account.seen_at = now;
@@ -234,7 +251,7 @@ impl Gate {
     ) -> Admission {
         let mut ledger = self.ledger.lock();
         let limit = if caller.is_some() { ledger.max_window(self) } else { MAX_CASTS };
-        let has_capacity = ledger.casts.len() < MAX_CASTS;
+        let has_capacity = ledger.has_capacity_for(caller);
         match ledger.account(self, (caller, terms.flow), now) {
             Some(account) if has_capacity && account.casts < limit => account.casts += 1,
             _ => return Admission::Rejected(self.retry_after()),

@@ -180,12 +180,24 @@ impl Gate {
     /// Requests a slot for a call that is neither rejected nor evicted. The caller must bound the
     /// number of such calls.
     pub fn admit_without_shedding(self: &Arc<Self>) -> Admission {
-        if let Some(pass) = self.pass() {
-            return Admission::Admitted(pass.keep());
+        // The call joins a queue right here, because tasks are not polled in the order of arrival.
+        if let QueueOutcome::Queued(entry_id, grant) = self.acquire_or_force_enqueue() {
+            let waiting = QueuedCall { gate: Arc::clone(self), entry_id, grant };
+            return Admission::Queued(Box::pin(async move {
+                waiting.grant().await?.enter_outer().await
+            }));
         }
 
-        let gate = Arc::clone(self);
-        Admission::Queued(Box::pin(async move { gate.reserve().await?.enter_outer().await }))
+        let slot = ReservedSlot::new(self);
+        let Some(outer) = &self.outer else { return Admission::Admitted(slot.permit()) };
+        let QueueOutcome::Queued(entry_id, grant) = outer.acquire_or_force_enqueue() else {
+            return Admission::Admitted(slot.permit());
+        };
+        let waiting = QueuedCall { gate: Arc::clone(outer), entry_id, grant };
+        Admission::Queued(Box::pin(async move {
+            waiting.grant().await?.disarm();
+            Ok(slot.permit())
+        }))
     }
 
     /// Waits for a slot in this gate, however long its queue is.

@@ -106,8 +106,9 @@ impl Channel {
             let node = caller.as_bytes().first_chunk().copied().unwrap_or_default();
             (method.gate.flow(wire_id, u64::from_le_bytes(node), &headers), remaining)
         };
-        let checked = self.check_request(&worker.binding, body.len(), remaining);
-        if let Some(terms) = cast.filter(|terms| terms.window == 0 && checked.is_ok()) {
+        let ask = cast.filter(|terms| terms.window == 0);
+        let checked = self.check_request(&worker.binding, body.len(), remaining, ask.is_some());
+        if let Some(terms) = ask.filter(|_| checked.is_ok()) {
             return self.grant_window(id, method, caller, terms);
         }
 
@@ -181,6 +182,7 @@ impl Channel {
         binding: &Binding,
         body_len: usize,
         remaining: Duration,
+        is_ask: bool,
     ) -> Result<(), (ReplyStatus, Bytes)> {
         let limits = &self.server.limits;
         if body_len > limits.max_body {
@@ -199,7 +201,9 @@ impl Channel {
         let max_calls = limits.max_calls_per_peer;
         let is_light =
             || binding.is_forwarded && self.running.is_lightly_used(binding.called, max_calls);
-        if !binding.method().gate.admits_peer(self.running.count(), max_calls) && !is_light() {
+        // A request for a window holds no slot.
+        let gate = &binding.method().gate;
+        if !gate.admits_peer(self.running.count(), max_calls) && !is_ask && !is_light() {
             let retry_after = PEER_LIMIT_RETRY_AFTER;
             return Err((ReplyStatus::Overloaded { retry_after }, Bytes::new()));
         }

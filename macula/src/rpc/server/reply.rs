@@ -97,6 +97,10 @@ impl Worker {
                 }
                 return (status, Answer::default());
             }
+            // The caller still waits, and can take the request to another node.
+            Ending::Stopped if !has_started && control.is_aborted() => {
+                return (ReplyStatus::Draining, Answer::default());
+            }
             Ending::Stopped => {
                 // A caller that leaves well before its deadline says nothing about the method.
                 let is_timed_out = is_nearly_expired(self.call.started_at, control.deadline(), now)

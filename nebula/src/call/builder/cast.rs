@@ -26,7 +26,7 @@ use crate::call::options::not_a_future::not_a_future;
 use crate::call::options::via;
 use crate::call::plan::CallPlan;
 use crate::call::plan::calling_node::{CallingNode, in_runtime, spawn};
-use crate::call::plan::credits::{Credit, CreditWait};
+use crate::call::plan::credits::{Credit, CreditWait, flow_of};
 use crate::call::plan::observe::{in_span, observe_call, outcome_of_error};
 use crate::call::plan::spec::{CallSpec, UnsentCall};
 use crate::call::plan::start::CallStart;
@@ -175,7 +175,9 @@ async fn begin(
             let start = LocalStart::New(None);
             let driver = CallDriver::local(plan, served.into_arc(), None, start, payload);
             let call = UnicastState::Driven(driver);
-            return Ok(Begun { call, credits: [None, None], needs_task: false });
+            // The calls to an actor keep their order only through their first poll.
+            let needs_task = current_service().is_some() && !spec.policy().is_pinned();
+            return Ok(Begun { call, credits: [None, None], needs_task });
         }
     };
 
@@ -231,7 +233,7 @@ fn terms(spec: &CallSpec<'_>, start: &CallStart) -> CastTerms {
     CastTerms {
         timeout_ms: timeout.as_millis().try_into().unwrap_or(u32::MAX),
         extensions: limits.extensions(),
-        flow: u32::from_le_bytes(node) ^ spec.method.wire_id() as u32,
+        flow: u32::from_le_bytes(node) ^ flow_of(&spec.method, spec.policy()) as u32,
         window: 0,
     }
 }

@@ -27,6 +27,8 @@ use crate::call::plan::spec::CallSpec;
 use crate::call::plan::start::DeadlineMargin;
 use crate::contract::context::Context;
 use crate::contract::info::ProviderWaitLimit;
+use crate::contract::info::policy::Policy;
+use crate::contract::info::sticky_key::StickyKey;
 
 /// How often a waiting cast checks whether its providers have changed or failed.
 pub(crate) const RECHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -86,9 +88,15 @@ pub(crate) struct Credit {
     pub(crate) outcome: Option<Option<Instant>>,
 }
 
+/// Identifies the casts that share a window. The methods of a keyed service have one gate, so they
+/// also have one window.
+pub(crate) fn flow_of(method: &CalledMethod, policy: Policy) -> u64 {
+    if policy.is_pinned() { StickyKey::of(method.names().0).as_u64() } else { method.wire_id() }
+}
+
 impl Windows {
     pub(crate) fn of_provider(&self, plan: &CallPlan, provider: NodeId) -> Arc<Window> {
-        self.get(plan.method.wire_id(), Some(provider), 1)
+        self.get(flow_of(&plan.method, plan.policy), Some(provider), 1)
     }
 
     /// Returns a window, which has this `size` if it is new.
