@@ -182,6 +182,7 @@ impl Scenario {
             None => self.load_under_faults(&world, injections).await,
         }
         self.recover(&world, injections).await;
+        world.await_casts().await;
         world.drop_removed_providers();
         until_quiescent(&workloads, before_faults, |it| &mut it.growth_when_idle).await;
         join_all(world.callers().into_iter().map(|it| (it.workload.operation.audit)(it))).await;

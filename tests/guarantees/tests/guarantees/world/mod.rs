@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::http::Extensions;
 use futures_util::FutureExt as _;
@@ -21,6 +22,7 @@ use tempfile::TempDir;
 use test_support::TestCa;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
 
 pub(crate) use self::hosts::Host;
 use self::intermediaries::Intermediary;
@@ -35,6 +37,9 @@ use crate::workload::{Behaviour, Block, Caller, Workload};
 
 /// The realm of the providers.
 pub(crate) const REALM: &str = "hq";
+
+/// Exceeds the time after which a hub evicts an unresponsive leaf.
+const LEAF_EVICTION_TIME: Duration = Duration::from_secs(90);
 
 /// Returns the access policy of a node, from its realm and its name.
 type PolicyFn = Box<dyn Fn(&str, &str) -> String + Send>;
@@ -117,6 +122,21 @@ impl World {
         let origin = (path.open)(world.clone()).await;
         world.state.lock().origin = Some(origin);
         world
+    }
+
+    /// A cast to a crashed leaf is in flight until the hub has evicted that leaf, and would
+    /// meanwhile fail the shutdown of its sender.
+    pub(crate) async fn await_casts(&self) {
+        let senders = self.state.lock().others.clone();
+        let deadline = Instant::now() + LEAF_EVICTION_TIME;
+        for sender in senders {
+            while let counts = sender.cast_counts()
+                && counts.begun > counts.answered + counts.failed
+            {
+                assert!(Instant::now() < deadline, "casts of {} never end", sender.name());
+                sleep(Duration::from_millis(100)).await;
+            }
+        }
     }
 
     /// Stops all nodes and tasks, and drops everything that refers to the world.
