@@ -197,7 +197,8 @@ fn frames() -> Vec<Vec<u8>> {
 
 fn message(bytes: &[u8]) {
     let Ok(message) = Message::decode(Bytes::copy_from_slice(bytes)) else { return };
-    assert!(message.body_len() <= bytes.len());
+    // The body of a reply with an unknown status is replaced by a short message.
+    assert!(message.body_len() <= bytes.len().max(64));
     let mut reencoded = Vec::with_capacity(bytes.len() + 64);
     message.encode(&mut reencoded);
     assert_eq!(Message::decode(reencoded.into()), Ok(message), "message must round-trip");

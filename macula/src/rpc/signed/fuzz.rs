@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::{CallVerifier, NodeClock};
 use crate::identity::{Cookie, NodeId, Realm, SecretKey, realm};
-use crate::rpc::{Headers, StreamLimit};
+use crate::rpc::Headers;
 use crate::trust::fuzz::certified_policy;
 use crate::trust::policy::TrustPolicy;
 use crate::trust::store::TrustStore;
@@ -74,7 +74,6 @@ fn seal(payload: &[u8]) -> Seal {
 fn genuine_payload() -> Bytes {
     let mut headers = Headers::new();
     assert!(headers.insert("tenant", "acme").is_ok());
-    assert!(headers.set_field(&StreamLimit(1000)));
     let claims = encode(&Claims {
         caller: caller().id(),
         name: "web",

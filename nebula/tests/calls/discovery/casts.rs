@@ -176,7 +176,8 @@ async fn cast_outlives_the_handler_that_made_it_and_its_deadline() {
     for millis in [3000, 60_000] {
         assert!(relay.relay(millis).timeout(SECOND).await.is_err());
     }
-    sleep(5 * SECOND).await;
+    // The success after 3 s restarts the timeout of the later casts.
+    sleep(7 * SECOND).await;
     assert_eq!((store.slow_calls(), counts(&web)), ((6, 4), (6, 4, 2)));
 }
 

@@ -33,6 +33,7 @@ const CI_CELLS: &[(&str, Density)] = &[
     ("*/*/redeploy,rollout,pause,scale_*,replacement,second_topology,hop_shutdown", EachOperation),
     ("*/*/*errors,*panics,*hangs,*slow", EachOperation),
     ("*/*/*_stalls,*_cancels,visitors,burst,hot_row,hung_method,*_reader,searches", EachOperation),
+    ("cast/*/many_senders", Every),
     // The roster matters most where no topology pins it.
     ("all,quorum,lookup/undeclared/drain,rollout,replacement", Every),
     ("invalidation/undeclared/long_partition,replacement,pause,scale_up", Every),

@@ -248,8 +248,9 @@ async fn shutdown_waits_for_stragglers_until_the_grace_period_ends() {
         let most = if ends { 2 * SECOND } else { 5 * SECOND };
         assert!(start.elapsed() < most, "{:?}", start.elapsed());
         sleep(SECOND).await;
-        let each = if ends { (1, 1, 0) } else { (1, 0, 1) };
-        assert_eq!((row.handlers[1].count(), row.handlers[2].count()), (each, each));
+        // The write on the other node has started, and so outlives its caller.
+        let expected = if ends { ((1, 1, 0), (1, 1, 0)) } else { ((1, 0, 1), (1, 0, 0)) };
+        assert_eq!((row.handlers[1].count(), row.handlers[2].count()), expected);
         // No task holds the services any more.
         drop((node, call));
         let DelayedCluster { handlers, mut nodes, .. } = row;

@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep};
 use super::{Case, Extreme, Outcome, WORKS, row};
 use crate::world::{MINUTE, SECOND, ShopClient, Store, World};
 
-const STILL_IN_FLIGHT: &str = "still in flight after the grace period";
+const STILL_IN_FLIGHT: &str = "stopped with unfinished work";
 
 /// Starts a node, which makes and serves calls, and then shuts down during a stream.
 async fn run_node(w: &mut World, builder: NodeBuilder) -> Outcome {

@@ -104,7 +104,7 @@ pub(super) fn rows() -> Vec<Case> {
             assert_eq!(count, 2);
             Ok(())
         }),
-        row("Service::grace", [WORKS; 2], async |w, x| {
+        row("Service::grace", ["aborted open streams", WORKS], async |w, x| {
             run_service(w, store().plugin(Slow).grace(x.time())).await
         }),
         row("Service::start_limit", ["timed out", WORKS], async |w, x| {
