@@ -249,6 +249,14 @@ fn system_calls(name: &str, times: u32, _profile: &Path) -> Result<u64, Failure>
 pub fn count(mut args: Args) -> Result<(), Failure> {
     let name = args.next().ok_or("missing the operation")?;
     let times: u32 = args.number("the number of repetitions")?;
+
+    // These come first, because reading tokio's clock is slower once any runtime has paused it.
+    match name.split_once('-') {
+        Some(("caller" | "misses", operation)) => return sides::caller(operation, times),
+        Some(("server", id)) => return sides::server(id, times),
+        _ => {}
+    }
+
     let runtime = Builder::new_current_thread().enable_all().start_paused(true).build()?;
     match name.as_str() {
         "snapshot" | "selector-parse" | "selector-match" => {
@@ -279,8 +287,6 @@ pub fn count(mut args: Args) -> Result<(), Failure> {
         "syscalls-unix-times-100" => over(Transport::Unix, 100 * times, 64),
         _ => match name.split_once('-') {
             Some(("calls", id)) => runtime.block_on(workload(id, times)),
-            Some(("caller" | "misses", operation)) => sides::caller(operation, times),
-            Some(("server", id)) => sides::server(id, times),
             _ => Err(format!("unknown operation `{name}`").into()),
         },
     }

@@ -337,6 +337,11 @@ pub enum HandlerError {
         /// The time after which a retry is likely to be admitted.
         retry_after: Duration,
     },
+    /// The caller could not read the replies of this node; the body was not run.
+    Incompatible {
+        /// The [types key](Handler::types_key) of the method on this node.
+        theirs: [u8; 8],
+    },
     /// The deadline had passed; the body was not run.
     Expired,
     /// The service is not accepting calls; the body was not run. The caller may try another node.

@@ -69,3 +69,18 @@ async fn requests_for_a_window_run_nothing_and_dilute_it_only_briefly() {
     assert_eq!(ask(&victim.honest, 0).await, Some(SLOTS));
     victim.expect_healthy(0).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn flows_without_number_leave_space_for_other_senders() {
+    let victim = Victim::new().await;
+    let rude = join(&victim).await;
+    let terms = |flow, window| CastTerms { timeout_ms: 2000, extensions: 0, flow, window };
+
+    for flows in Vec::from_iter(0..40_000).chunks(1000) {
+        join_all(flows.iter().map(|flow| cast(&victim, &rude, terms(*flow, 0)))).await;
+    }
+
+    // The handler hangs, so an admitted cast ends at its timeout.
+    let result = cast(&victim, &victim.honest, terms(0, 2)).await.result;
+    assert!(matches!(result, Err(RpcError::Deadline { .. })), "{result:?}");
+}

@@ -24,11 +24,11 @@ use nebula_util::fnv::method_id;
 
 use super::route::BridgeRoute;
 use crate::call::candidates::Candidates;
-use crate::call::candidates::query::{ProviderQuery, signature_mismatch};
+use crate::call::candidates::query::signature_mismatch;
 use crate::call::method::CalledMethod;
 use crate::call::plan::no_candidates::NoCandidates;
-use crate::call::plan::proxy::{Proxied, ProxiedTargets, Proxy, ProxyCall, ProxyRoute, Role};
-use crate::call::plan::{CallPlan, TargetFilter};
+use crate::call::plan::outgoing::{OutgoingCall, TargetFilter};
+use crate::call::plan::proxy::{ProviderQuery, Proxied, ProxiedTargets, Proxy, ProxyRoute, Role};
 use crate::call::providers::provider_cache::{ProviderCache, ProviderKey};
 use crate::call::reply::{Coverage, NodeRef};
 use crate::call::routing::route::Route;
@@ -92,24 +92,28 @@ impl Proxy for BridgeProxy {
         service.contains('@') || (!is_advertised(service) && is_advertised(&imported()))
     }
 
-    fn known(&self, call: ProxyCall<'_>, view: &View) -> Option<Result<Proxied, NoCandidates>> {
-        let ProxyCall { local_node, plan } = call;
-        let (service, method) = plan.method.names();
+    fn known(
+        &self,
+        query: ProviderQuery<'_>,
+        view: &View,
+    ) -> Option<Result<Proxied, NoCandidates>> {
+        let ProviderQuery { local_node, call } = query;
+        let (service, method) = call.method.names();
         let id = bridged_method_id(service, method);
 
         // The cache's key has neither a version nor a selector, so such calls bypass the cache.
-        let is_unrestricted = plan.version.is_none()
-            && matches!(plan.targets, TargetFilter::AnyNode)
-            && plan.key.is_some()
-            && plan.method.is_global();
+        let is_unrestricted = call.version.is_none()
+            && matches!(call.targets, TargetFilter::AnyNode)
+            && call.key.is_some()
+            && call.method.is_global();
 
         let key = ProviderKey {
             method: id,
-            signature: plan.key,
-            accepts_shorter: plan.knows_shorter_keys(),
+            signature: call.key,
+            accepts_shorter: call.knows_shorter_keys(),
             includes_local: false,
         };
-        let find = || ProviderQuery { local_node, plan }.find_bridges(view, id);
+        let find = || ProviderQuery { local_node, call }.find_bridges(view, id);
         let cached =
             is_unrestricted.then(|| self.0.with(view, key, find, |list| Arc::clone(&list.nodes)));
         let nodes = cached.flatten().unwrap_or_else(|| find().into());
@@ -118,11 +122,11 @@ impl Proxy for BridgeProxy {
     }
 
     /// Whether a bridge has withdrawn the offer only because its providers are unresponsive.
-    fn expects_candidates(&self, plan: &CallPlan, view: &View) -> bool {
-        let (service, _) = plan.method.names();
+    fn expects_candidates(&self, call: &OutgoingCall, view: &View) -> bool {
+        let (service, _) = call.method.names();
         let name = without_wildcard(service);
         let offer = if name.contains('@') { name.to_owned() } else { any_cluster(name) };
-        let may_cross = service.contains('@') || matches!(plan.targets, TargetFilter::AnyNode);
+        let may_cross = service.contains('@') || matches!(call.targets, TargetFilter::AnyNode);
         may_cross && !view.providers(method_id(UNRESPONSIVE_MARKER, &offer)).is_empty()
     }
 
@@ -130,11 +134,11 @@ impl Proxy for BridgeProxy {
     /// service, including those that are unreachable.
     fn known_targets(
         &self,
-        ProxyCall { local_node, plan }: ProxyCall<'_>,
+        ProviderQuery { local_node, call }: ProviderQuery<'_>,
     ) -> Option<ProxiedTargets> {
         let view = local_node.mesh.view();
-        let query = ProviderQuery { local_node, plan };
-        let (name, method) = plan.method.names();
+        let query = ProviderQuery { local_node, call };
+        let (name, method) = call.method.names();
         // `Stock@*` calls every offer that starts with `Stock@`.
         let wildcard_prefix = name.strip_suffix('*');
         let is_called = |offered: &str| {
@@ -143,8 +147,8 @@ impl Proxy for BridgeProxy {
 
         // The bridges are in the order in which a call would try them, and for each cluster the
         // first one wins.
-        let bridges = Candidates::fallback(local_node, plan, &view)?;
-        let bridges = Route::preview(&bridges.providers(Some(local_node), plan)?);
+        let bridges = Candidates::fallback(local_node, call, &view)?;
+        let bridges = Route::preview(&bridges.providers(call)?);
 
         let mut targets = BTreeMap::new();
         let mut known_clusters = 0;
@@ -183,14 +187,14 @@ impl Proxy for BridgeProxy {
 
     fn describe(
         &self,
-        ProxyCall { local_node, plan }: ProxyCall<'_>,
+        ProviderQuery { local_node, call }: ProviderQuery<'_>,
         view: &View,
         record: &NodeRecord,
     ) -> Option<(String, Option<String>)> {
-        let query = ProviderQuery { local_node, plan };
+        let query = ProviderQuery { local_node, call };
         let (name, exclusion) = query.bridge_eligibility(record)?;
         let prefers_local_nodes = || {
-            let local = Candidates::new(local_node, plan, query.find(view).nodes.into());
+            let local = Candidates::new(local_node, call, query.find(view).nodes.into());
             let reason =
                 "is a bridge to a remote cluster, used only if no node in this cluster is left";
             (!local.are_unresponsive(local_node)).then(|| reason.to_owned())
@@ -221,8 +225,8 @@ impl ProviderQuery<'_> {
     /// bridge's name as a candidate, and why the call cannot use it, which is `None` for an
     /// eligible bridge.
     fn bridge_eligibility(&self, record: &NodeRecord) -> Option<(String, Option<String>)> {
-        let Self { local_node, plan } = self;
-        let (name, method) = plan.method.names();
+        let Self { local_node, call } = self;
+        let (name, method) = call.method.names();
         let id = bridged_method_id(name, method);
         // The remote cluster chooses the method names of a bridged service, so a method id could
         // collide with that of another service.
@@ -231,11 +235,11 @@ impl ProviderQuery<'_> {
 
         // A call that selects nodes means those of the local cluster, unless its service has an
         // `@`.
-        let selects_nodes = !matches!(plan.targets, TargetFilter::AnyNode) && !name.contains('@');
+        let selects_nodes = !matches!(call.targets, TargetFilter::AnyNode) && !name.contains('@');
         let has_picker =
-            matches!(plan.targets, TargetFilter::PickPending(_) | TargetFilter::Picked(_));
+            matches!(call.targets, TargetFilter::PickPending(_) | TargetFilter::Picked(_));
         let stays_local =
-            !plan.via.has_fallback() || selects_nodes || has_picker || !plan.method.is_global();
+            !call.via.has_fallback() || selects_nodes || has_picker || !call.method.is_global();
         let exclusion = if stays_local {
             Some(
                 "is a bridge to a remote cluster, but this call stays in the local cluster"
@@ -246,7 +250,7 @@ impl ProviderQuery<'_> {
         } else if record.status != NodeStatus::Serving {
             Some("is shutting down".to_owned())
         } else {
-            plan.targets
+            call.targets
                 .exclusion_reason(record)
                 .or_else(|| self.offer_exclusion_reason(service, id))
         };
@@ -258,8 +262,8 @@ impl ProviderQuery<'_> {
     fn offer_exclusion_reason(&self, service: &ServiceRecord, method: u64) -> Option<String> {
         let entries = service.methods.iter().filter(|entry| entry.id == method);
         let signatures = entries.map(|entry| entry.key);
-        signature_mismatch(|key| self.plan.accepts_signature(key), signatures).or_else(|| {
-            let requirement = self.plan.version.as_ref()?;
+        signature_mismatch(|key| self.call.accepts_signature(key), signatures).or_else(|| {
+            let requirement = self.call.version.as_ref()?;
             let mut last_reason = None;
             for version in versions_of(service) {
                 // One accepted version makes the offer eligible.

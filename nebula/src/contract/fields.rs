@@ -206,6 +206,8 @@ pub(crate) struct CallHints {
     /// The request is positional, and the caller would resend it with field names to use a node
     /// with other types.
     pub(crate) can_use_names: bool,
+    /// How long the caller waits for an item.
+    pub(crate) idle_timeout: Option<Duration>,
 }
 
 impl CallHints {
@@ -224,7 +226,8 @@ impl RequiredVersion {
     pub(crate) const MAX_BYTES: usize = 1 << 10;
 }
 
-/// The types keys of the nodes that may get a request for samples or with field names.
+/// The types keys of the nodes that may serve a request for samples or with field names. Any other
+/// node rejects it as incompatible.
 #[derive(Deserialize, Serialize)]
 pub(crate) struct ReadableTypes(pub(crate) Vec<[u8; 8]>);
 
@@ -299,7 +302,10 @@ pub(crate) mod tests {
             headers.set_field(&RelayedFrom(Some((NodeId::from_bytes([1; 32]), name())))),
             headers.set_field(&ImportedFrom(name())),
             headers.set_field(&ImportedAs { run: u64::MAX, seq: u64::MAX }),
-            headers.set_field(&CallHints::default()),
+            headers.set_field(&CallHints {
+                idle_timeout: Some(Duration::MAX),
+                ..CallHints::default()
+            }),
             headers.set_field(&RequiredVersion("1".repeat(RequiredVersion::MAX_BYTES))),
             headers.set_field(&ReadableTypes(vec![[0xff; 8]; 2])),
             headers.set_field(&CastRestarts(vec![u32::MAX; CastRestarts::MAX])),
@@ -336,12 +342,12 @@ pub(crate) mod tests {
     #[test]
     fn missing_malformed_or_contradictory_hints_are_safe_for_any_method() {
         let safe = CallHints { has_streams: true, ..CallHints::default() };
-        let leaves_unsafely = forged::<{ CallHints::TAG }>([0_u8, 1, 1, 0]);
+        let leaves_unsafely = forged::<{ CallHints::TAG }>([0_u8, 1, 1, 0, 0]);
         for headers in [Headers::new(), forged::<{ CallHints::TAG }>([1_u8, 2]), leaves_unsafely] {
             assert_eq!(CallHints::from_headers(&headers), safe);
         }
 
-        let hints = CallHints::from_headers(&forged::<{ CallHints::TAG }>([1_u8, 1, 0, 1]));
+        let hints = CallHints::from_headers(&forged::<{ CallHints::TAG }>([1_u8, 1, 0, 1, 0]));
         assert!(hints.is_idempotent && hints.leaves_if_silent && hints.can_use_names);
         assert!(!hints.has_streams);
     }

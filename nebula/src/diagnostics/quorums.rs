@@ -13,6 +13,8 @@ use tokio::time::Instant;
 
 use crate::call::method::CalledMethod;
 use crate::call::options::Options;
+use crate::call::plan::Delivery;
+use crate::call::plan::proxy::ProviderQuery;
 use crate::call::plan::roster::CallRoster;
 use crate::call::plan::spec::CallSpec;
 use crate::call::plan::state::ClientState;
@@ -129,15 +131,15 @@ fn report(
     let method = CalledMethod::named(service, name, method.contract());
     let client_state = ClientState::by_name(node.calling_node(), &method);
     let options = selector.iter().cloned().fold(Options::default(), Options::on);
-    CallSpec { options, ..CallSpec::new(&client_state, method) }.inspect(|query, _| {
-        let mut plan = query.plan.clone();
-        plan.topology = query.local_node.current_topology();
+    let spec = CallSpec { options, ..CallSpec::new(&client_state, method) };
+    spec.unsent_call(Delivery::Multicast).map(|call| {
+        let query = ProviderQuery { local_node: node.calling_node(), call: &call };
         let providers = query.find(&node.mesh().view()).nodes.into();
-        let roster = CallRoster::get(query.local_node, &plan, selector.as_ref(), &providers);
+        let roster = CallRoster::get(query.local_node, &call, selector.as_ref(), &providers);
 
         // With a configured total or a topology, only the roster's voters count, and not every
         // provider.
-        let counts_voters = threshold == QuorumRule::Majority || plan.topology.is_some();
+        let counts_voters = threshold == QuorumRule::Majority || call.topology.is_some();
         let live = if counts_voters { &roster.nodes.voters } else { &providers };
         let failing = failing_members(live, service, name, calls);
         let mut names = Vec::from_iter(live.iter().map(|node| node.name.to_string()));

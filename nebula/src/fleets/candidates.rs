@@ -19,8 +19,8 @@ use crate::call::candidates::waiting::SETTLE_TIMEOUT;
 use crate::call::candidates::{NoCandidates, cancelled};
 use crate::call::error::candidate_report::CandidateReport;
 use crate::call::plan::calling_node::CallingNode;
-use crate::call::plan::proxy::{Proxied, ProxyCall};
-use crate::call::plan::{CallPlan, TargetFilter};
+use crate::call::plan::outgoing::{CastStep, OutgoingCall, TargetFilter};
+use crate::call::plan::proxy::{ProviderQuery, Proxied};
 use crate::call::reply::NodeRef;
 use crate::call::routing::failover::MAX_ATTEMPTS;
 use crate::cluster::Selector;
@@ -34,7 +34,7 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_
 /// The lookups of one call, which it repeats while it waits for nodes.
 pub(crate) struct HubQuery<'a> {
     pub(super) local_node: &'a CallingNode,
-    pub(super) plan: &'a CallPlan,
+    pub(super) call: &'a OutgoingCall,
     pub(super) locations: &'a Arc<Locations>,
     pub(crate) lookup: Lookup,
     awaited: Awaited,
@@ -45,9 +45,9 @@ pub(crate) struct HubQuery<'a> {
 impl<'a> HubQuery<'a> {
     pub(super) fn multicast(
         locations: &'a Arc<Locations>,
-        call: ProxyCall<'a>,
+        query: ProviderQuery<'a>,
     ) -> Result<Self, NoCandidates> {
-        let mut query = Self::unicast(locations, call)?;
+        let mut query = Self::unicast(locations, query)?;
         query.lookup.limit = u32::MAX;
         query.awaited = Awaited::AllHubs;
         Ok(query)
@@ -55,14 +55,14 @@ impl<'a> HubQuery<'a> {
 
     pub(super) fn unicast(
         locations: &'a Arc<Locations>,
-        call: ProxyCall<'a>,
+        query: ProviderQuery<'a>,
     ) -> Result<Self, NoCandidates> {
-        let ProxyCall { local_node, plan } = call;
+        let ProviderQuery { local_node, call } = query;
 
-        let reject = |why| Err(NoCandidates::Final(plan.empty_report().with_fatal_error(why)));
+        let reject = |why| Err(NoCandidates::Final(call.empty_report().with_fatal_error(why)));
         let kind =
-            if plan.method.is_served_by_leaves() { NodeKind::Leaves } else { NodeKind::Members };
-        let filter = match &plan.targets {
+            if call.method.is_served_by_leaves() { NodeKind::Leaves } else { NodeKind::Members };
+        let filter = match &call.targets {
             TargetFilter::AnyNode => Filter::Selector(Selector::any()),
             TargetFilter::Selector(selector) => Filter::Selector(selector.clone()),
             TargetFilter::Node(id) => Filter::Node(*id),
@@ -78,27 +78,27 @@ impl<'a> HubQuery<'a> {
 
         let is_for_leaf = local_node.mesh.is_via_hub();
         let is_named = filter.named_count().is_some();
-        let needs_all = matches!(plan.policy, Policy::Sticky(_) | Policy::Pinned(_));
+        let needs_all = matches!(call.policy, Policy::Sticky(_) | Policy::Pinned(_));
         if kind == NodeKind::Leaves && !is_named && (is_for_leaf || needs_all) {
             return reject(
                 "a leaf, and a `sticky` call, must name the leaves to call, with `node(..)`, `to` or `among`",
             );
         }
 
-        let (service, name) = plan.method.names();
+        let (service, name) = call.method.names();
         let method = MethodFilter {
             service: service.to_owned(),
             name: name.to_owned(),
-            signatures: plan.key.into_iter().chain(plan.shorter_keys()).collect(),
-            version: plan.version.as_ref().map(ToString::to_string),
+            signatures: call.key.into_iter().chain(call.shorter_keys()).collect(),
+            version: call.version.as_ref().map(ToString::to_string),
         };
 
-        let tries_all = plan.failover_if.is_some();
+        let tries_all = call.failover_if.is_some();
         let sample_size = if tries_all { MAX_ATTEMPTS } else { SAMPLE_SIZE };
         let limit = if needs_all || is_named { u32::MAX } else { sample_size };
-        let awaits_slow_hubs = needs_all || plan.uses_replica_order || tries_all;
+        let awaits_slow_hubs = needs_all || call.uses_replica_order || tries_all;
         // A key has one owner, however fast the others are.
-        let pings = plan.via.needs_ping && !needs_all && filter.named_count() != Some(1);
+        let pings = call.needs_ping && !needs_all && filter.named_count() != Some(1);
         let lookup = Lookup {
             kind,
             method: Some(method),
@@ -111,7 +111,7 @@ impl<'a> HubQuery<'a> {
         };
         Ok(Self {
             local_node,
-            plan,
+            call,
             locations,
             lookup,
             awaited: Awaited::FirstCandidate,
@@ -126,8 +126,8 @@ impl<'a> HubQuery<'a> {
         let locations = Arc::clone(self.locations);
         let lookup = self.lookup.clone();
         let awaited = self.awaited;
-        let reserved = if mesh.is_via_hub() { Duration::ZERO } else { self.plan.remaining() / 2 };
-        let deadline = self.plan.time_budget.deadline() - reserved;
+        let reserved = if mesh.is_via_hub() { Duration::ZERO } else { self.call.remaining() / 2 };
+        let deadline = self.call.time_budget.deadline() - reserved;
         async move {
             let listing = look_up(&mesh, &locations.roster, &lookup, awaited, deadline).await?;
             Ok(Located::new(&lookup, listing))
@@ -144,8 +144,11 @@ impl<'a> HubQuery<'a> {
             Err(LookupError::Detached | LookupError::Hub(_)) => true,
         };
 
-        match self.plan.wait {
+        // A cast waits for a provider to return, but an id that no hub knows will not.
+        let is_gone = !is_uncertain && matches!(self.lookup.filter, Filter::Node(_));
+        match self.call.wait {
             ProviderWaitLimit::NoWait => self.began,
+            _ if is_gone && self.call.cast == Some(CastStep::Send) => self.began + SETTLE_TIMEOUT,
             ProviderWaitLimit::WhileLikely if !is_uncertain => {
                 // A leaf does not see the cluster change.
                 let changed_at = if self.lookup.kind == NodeKind::Members {
@@ -155,26 +158,26 @@ impl<'a> HubQuery<'a> {
                 };
                 changed_at.min(self.began) + SETTLE_TIMEOUT
             }
-            _ => self.plan.time_budget.deadline(),
+            _ => self.call.time_budget.deadline(),
         }
     }
 
     /// Backs off before the next lookup. Returns false if that would be after `limit`.
     pub(crate) async fn back_off(&mut self, limit: Instant) -> Result<bool, NoCandidates> {
         let next = Instant::now() + jitter(self.backoff.next_delay(), 0.5, rand::random());
-        if next >= limit.min(self.plan.time_budget.deadline()) || self.local_node.has_stopped() {
+        if next >= limit.min(self.call.time_budget.deadline()) || self.local_node.has_stopped() {
             return Ok(false);
         }
         tokio::select! {
             biased;
-            () = cancelled(self.plan.cancellation.as_ref()) => Err(NoCandidates::Cancelled),
+            () = cancelled(self.call.cancellation.as_ref()) => Err(NoCandidates::Cancelled),
             () = sleep_until(next) => Ok(true),
         }
     }
 
     /// Explains why a lookup has found no node.
     pub(crate) fn report(&self, found: Result<&Located, &LookupError>) -> CandidateReport {
-        let mut report = self.plan.empty_report();
+        let mut report = self.call.empty_report();
         let mut parts = vec![match (found, self.lookup.kind) {
             (Err(error), _) => error.to_string(),
             (Ok(_), NodeKind::Leaves) => "no matching leaf that serves it is online".to_owned(),
@@ -218,7 +221,7 @@ impl<'a> HubQuery<'a> {
     }
 
     pub(super) async fn find(mut self) -> Result<Proxied, NoCandidates> {
-        let Self { local_node, plan, .. } = self;
+        let Self { local_node, call, .. } = self;
         loop {
             let ask = self.ask().map_ok(Arc::new);
             let locations = Arc::clone(self.locations);
@@ -229,9 +232,9 @@ impl<'a> HubQuery<'a> {
                     .handle
                     .spawn(async move { locations.get_or(&lookup, ask).await }.boxed()),
             );
-            let Ok(Ok(found)) = timeout_at(plan.time_budget.deadline(), found).await else {
+            let Ok(Ok(found)) = timeout_at(call.time_budget.deadline(), found).await else {
                 let why = "the hubs did not answer before the deadline";
-                return Err(NoCandidates::Final(plan.empty_report().with_fatal_error(why)));
+                return Err(NoCandidates::Final(call.empty_report().with_fatal_error(why)));
             };
             match found {
                 Ok(located) if !located.nodes.is_empty() => return Ok(self.proxied(located)),
@@ -242,7 +245,7 @@ impl<'a> HubQuery<'a> {
     }
 
     pub(super) fn proxied(&self, located: Arc<Located>) -> Proxied {
-        let nodes: Arc<[NodeRef]> = match &self.plan.targets {
+        let nodes: Arc<[NodeRef]> = match &self.call.targets {
             TargetFilter::Among(set) => set
                 .names
                 .iter()

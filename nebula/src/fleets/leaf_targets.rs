@@ -7,6 +7,7 @@ use nebula_codec::wire::Wire;
 use crate::call::client::raw::RawCall;
 use crate::call::error::candidate_report::CandidateReport;
 use crate::call::multicast::targets::{Search, Targets};
+use crate::call::plan::Delivery;
 use crate::call::plan::calling_node::in_runtime;
 use crate::call::plan::spec::CallSpec;
 use crate::call::quorum::fanout::FanoutKind;
@@ -37,14 +38,16 @@ impl<V: Wire> RawCall<'_, V> {
 }
 
 fn leaf_targets(spec: &CallSpec<'_>) -> BoxFuture<'static, LeafTargets> {
-    let call = spec.node().zip(spec.inspect(|query, _| query.plan.clone()));
+    let call = spec.unsent_call(Delivery::Multicast);
     let find = async move {
-        let Some((local_node, mut plan)) = call else { return LeafTargets::default() };
-        let targets =
-            Targets::find(&local_node, &mut plan, FanoutKind::All, None, Search::Wait).await;
-        let nodes = targets.nodes.iter().filter(|node| plan.via.provider(&node.id).is_some());
+        let Some(mut call) = call else { return LeafTargets::default() };
+        let targets = Targets::find(&mut call, FanoutKind::All, None, Search::Wait).await;
+        let route = targets.route(0);
+        let is_listed =
+            |node: &&NodeRef| route.is_some_and(|route| route.provider(&node.id).is_some());
+        let nodes = targets.nodes.iter().filter(is_listed);
         let missing = targets.coverage.missing.to_vec();
-        let route = plan.via.route.iter().filter(|_| !missing.is_empty());
+        let route = route.iter().filter(|_| !missing.is_empty());
         LeafTargets {
             nodes: nodes.cloned().collect(),
             missing_hubs: route.flat_map(|route| route.gaps().into_values()).collect(),

@@ -39,9 +39,9 @@ use self::hub::HubService;
 use self::hubs::cache::Locations;
 use crate::call::error::candidate_report::CandidateReport;
 use crate::call::method::CalledMethod;
-use crate::call::plan::CallPlan;
 use crate::call::plan::no_candidates::NoCandidates;
-use crate::call::plan::proxy::{Proxied, ProxiedTargets, Proxy, ProxyCall, Role};
+use crate::call::plan::outgoing::OutgoingCall;
+use crate::call::plan::proxy::{ProviderQuery, Proxied, ProxiedTargets, Proxy, Role};
 use crate::call::quorum::fanout::FanoutKind;
 use crate::node::Node;
 use crate::node::feature::{Feature, Setup, Stage, Stopping};
@@ -109,24 +109,27 @@ impl Proxy for Hubs {
             .then_some(Role::Exclusive { is_numerous })
     }
 
-    fn known(&self, call: ProxyCall<'_>, _: &View) -> Option<Result<Proxied, NoCandidates>> {
-        HubQuery::unicast(&self.0, call).map(|query| query.cached()).transpose()
+    fn known(&self, query: ProviderQuery<'_>, _: &View) -> Option<Result<Proxied, NoCandidates>> {
+        HubQuery::unicast(&self.0, query).map(|query| query.cached()).transpose()
     }
 
-    fn find<'a>(&'a self, call: ProxyCall<'a>) -> BoxFuture<'a, Result<Proxied, NoCandidates>> {
-        Box::pin(async move { HubQuery::unicast(&self.0, call)?.find().await })
+    fn find<'a>(
+        &'a self,
+        query: ProviderQuery<'a>,
+    ) -> BoxFuture<'a, Result<Proxied, NoCandidates>> {
+        Box::pin(async move { HubQuery::unicast(&self.0, query)?.find().await })
     }
 
     fn find_targets<'a>(
         &'a self,
-        call: ProxyCall<'a>,
+        query: ProviderQuery<'a>,
         kind: FanoutKind,
     ) -> BoxFuture<'a, Result<ProxiedTargets, NoCandidates>> {
-        targets::find_targets(&self.0, call, kind).boxed()
+        targets::find_targets(&self.0, query, kind).boxed()
     }
 
-    fn report(&self, plan: &CallPlan) -> CandidateReport {
-        plan.empty_report().with_fatal_error(
+    fn report(&self, call: &OutgoingCall) -> CandidateReport {
+        call.empty_report().with_fatal_error(
             "only the hubs know the nodes for this call; make the call, or list them with \
              `cluster().leaves(..)`",
         )

@@ -27,10 +27,10 @@ use crate::call::candidates::names::with_name;
 use crate::call::error::CallError;
 use crate::call::multicast::rolling::successors::max_wait;
 use crate::call::plan::calling_node::CallingNode;
+use crate::call::plan::outgoing::{OutgoingCall, TargetFilter};
 use crate::call::plan::proxy::{
-    Dispatch, Launch, Outbound, ProxiedProvider, ProxyCall, ProxyRoute, Relocated,
+    Dispatch, Launch, Outbound, ProviderQuery, ProxiedProvider, ProxyRoute, Relocated,
 };
-use crate::call::plan::{CallPlan, TargetFilter};
 use crate::call::reply::NodeRef;
 use crate::contract::fields::CallHints;
 use crate::contract::info::sticky_key::StickyKey;
@@ -108,8 +108,8 @@ impl ProxyRoute for HubRoute {
         self.located.invalidate();
     }
 
-    fn is_complete(&self, plan: &CallPlan) -> bool {
-        let is_complete = super::targets::is_complete(plan, &self.located);
+    fn is_complete(&self, call: &OutgoingCall) -> bool {
+        let is_complete = super::targets::is_complete(call, &self.located);
         if !is_complete {
             // A leaf would otherwise miss a member for long after its return.
             self.invalidate();
@@ -122,7 +122,12 @@ impl ProxyRoute for HubRoute {
         gaps.map(|(id, gap)| (*id, (gap.hub.clone(), gap.reason.clone()))).collect()
     }
 
-    fn check(&self, plan: &CallPlan, target: &NodeRef, launch: Launch) -> Result<(), CallError> {
+    fn check(
+        &self,
+        call: &OutgoingCall,
+        target: &NodeRef,
+        launch: Launch,
+    ) -> Result<(), CallError> {
         let why = match self.located.summary.gaps.get(&target.id) {
             Some(gap) => format!("{target} is a hub that {}", Safe(&gap.reason)),
             None if launch == Launch::Rolling && !self.located.is_fresh() => {
@@ -130,19 +135,19 @@ impl ProxyRoute for HubRoute {
             }
             None => return Ok(()),
         };
-        Err(CallError::NoProvider(plan.empty_report().with_fatal_error(&why)))
+        Err(CallError::NoProvider(call.empty_report().with_fatal_error(&why)))
     }
 
     fn relocate(
         self: Arc<Self>,
         local_node: Arc<CallingNode>,
-        plan: &CallPlan,
+        call: &OutgoingCall,
         target: &NodeRef,
     ) -> Option<BoxFuture<'static, Option<Relocated>>> {
         if self.located.summary.gaps.contains_key(&target.id) {
             return None;
         }
-        Some(Box::pin(self.look_up_again(local_node, plan.clone(), target.clone())))
+        Some(Box::pin(self.look_up_again(local_node, call.clone(), target.clone())))
     }
 }
 
@@ -152,20 +157,20 @@ impl HubRoute {
     async fn look_up_again(
         self: Arc<Self>,
         local_node: Arc<CallingNode>,
-        mut plan: CallPlan,
+        mut call: OutgoingCall,
         target: NodeRef,
     ) -> Option<Relocated> {
         let began = Instant::now();
-        let max_wait = max_wait(&plan, &target);
-        plan.targets = match plan.targets {
+        let max_wait = max_wait(&call, &target);
+        call.targets = match call.targets {
             TargetFilter::Node(id) => TargetFilter::Node(id),
             TargetFilter::Selector(on) => TargetFilter::Selector(on & node(&*target.name)),
             _ => TargetFilter::Selector(node(&*target.name)),
         };
-        plan.time_budget = DeadlineBudget::fixed(began + max_wait.max(REATTACH_TIME));
+        call.time_budget = DeadlineBudget::fixed(began + max_wait.max(REATTACH_TIME));
 
-        let call = ProxyCall { local_node: &local_node, plan: &plan };
-        let mut query = HubQuery::unicast(&self.locations, call).ok()?;
+        let query = ProviderQuery { local_node: &local_node, call: &call };
+        let mut query = HubQuery::unicast(&self.locations, query).ok()?;
 
         loop {
             let found = query.ask().await;

@@ -18,8 +18,8 @@ use super::hubs::lookup::LookupError;
 use super::hubs::protocol::MAX_LISTED_FOR_LEAF;
 use crate::call::candidates::NoCandidates;
 use crate::call::plan::calling_node::CallingNode;
-use crate::call::plan::proxy::{Proxied, ProxiedTargets, ProxyCall};
-use crate::call::plan::{CallPlan, TargetFilter};
+use crate::call::plan::outgoing::{OutgoingCall, TargetFilter};
+use crate::call::plan::proxy::{ProviderQuery, Proxied, ProxiedTargets};
 use crate::call::quorum::fanout::FanoutKind;
 use crate::call::reply::{Coverage, NodeRef};
 use crate::cluster::short_name;
@@ -32,19 +32,19 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) async fn find_targets(
     locations: &Arc<Locations>,
-    call: ProxyCall<'_>,
+    query: ProviderQuery<'_>,
     kind: FanoutKind,
 ) -> Result<ProxiedTargets, NoCandidates> {
-    let ProxyCall { local_node, plan } = call;
-    let reject = |why: &str| Err(NoCandidates::Final(plan.empty_report().with_fatal_error(why)));
+    let ProviderQuery { local_node, call } = query;
+    let reject = |why: &str| Err(NoCandidates::Final(call.empty_report().with_fatal_error(why)));
 
-    if kind.is_majority() && !matches!(plan.targets, TargetFilter::Among(_)) {
+    if kind.is_majority() && !matches!(call.targets, TargetFilter::Among(_)) {
         return reject(
             "a majority needs a fixed total, which hubs do not know; use `at_least`, or name the nodes with `among`",
         );
     }
 
-    let mut query = HubQuery::multicast(locations, call)?;
+    let mut query = HubQuery::multicast(locations, query)?;
     let found = look_up_until_settled(&mut query, kind).await?;
     let has_nodes = found.as_ref().is_ok_and(|located| !located.nodes.is_empty());
     let why = (!has_nodes).then(|| query.report(found.as_ref()));
@@ -62,9 +62,9 @@ pub(super) async fn find_targets(
 
     let located = Arc::new(located);
     let Proxied { nodes, route } = query.proxied(Arc::clone(&located));
-    let (nodes, coverage) = match &plan.targets {
+    let (nodes, coverage) = match &call.targets {
         TargetFilter::Among(_) => (nodes, duplicates(&located)),
-        _ => listed(plan, kind, &located),
+        _ => listed(call, kind, &located),
     };
     Ok(ProxiedTargets { nodes, routes: vec![route], coverage, why })
 }
@@ -74,19 +74,19 @@ async fn look_up_until_settled(
     query: &mut HubQuery<'_>,
     kind: FanoutKind,
 ) -> Result<Result<Located, LookupError>, NoCandidates> {
-    let plan = query.plan;
+    let call = query.call;
     let named = query.lookup.filter.named_count();
-    let converged_at = Instant::now() + CONVERGENCE_TIMEOUT.min(plan.remaining() / 3);
-    let recovered_at = Instant::now() + STALL_TIMEOUT.min(plan.remaining() / 3);
+    let converged_at = Instant::now() + CONVERGENCE_TIMEOUT.min(call.remaining() / 3);
+    let recovered_at = Instant::now() + STALL_TIMEOUT.min(call.remaining() / 3);
 
     let wait_limit = |located: &Located| {
         let listed = located.nodes.len();
         match kind {
             FanoutKind::Quorum(threshold)
-                if plan.wait == ProviderWaitLimit::UntilDeadline
+                if call.wait == ProviderWaitLimit::UntilDeadline
                     && listed < threshold.required(named.unwrap_or(0), listed) =>
             {
-                Some(plan.time_budget.deadline())
+                Some(call.time_budget.deadline())
             }
             _ if listed == 0 => None,
             FanoutKind::All | FanoutKind::Rolling
@@ -95,7 +95,7 @@ async fn look_up_until_settled(
                 Some(recovered_at)
             }
             _ if located.summary.gaps.values().any(|gap| gap.is_transient) => Some(converged_at),
-            _ => Some(plan.started),
+            _ => Some(call.started),
         }
     };
 
@@ -120,20 +120,20 @@ fn duplicates(located: &Located) -> Coverage {
 }
 
 /// Whether a multicast call to the nodes of this lookup would be complete.
-pub(super) fn is_complete(plan: &CallPlan, located: &Located) -> bool {
-    let (_, coverage) = listed(plan, FanoutKind::First, located);
+pub(super) fn is_complete(call: &OutgoingCall, located: &Located) -> bool {
+    let (_, coverage) = listed(call, FanoutKind::First, located);
     coverage.missing.is_empty() && !located.summary.is_truncated
 }
 
 /// The targets of a call, and the nodes that they lack.
-fn listed(plan: &CallPlan, kind: FanoutKind, located: &Located) -> (Arc<[NodeRef]>, Coverage) {
+fn listed(call: &OutgoingCall, kind: FanoutKind, located: &Located) -> (Arc<[NodeRef]>, Coverage) {
     let Located { nodes, summary, .. } = located;
     let unreached =
         Vec::from_iter(summary.missing.iter().cloned().chain(summary.unlisted.labels()));
 
     // The names in the selector that are not fully listed.
     let mut absent = BTreeSet::new();
-    if let TargetFilter::Selector(selector) = &plan.targets {
+    if let TargetFilter::Selector(selector) = &call.targets {
         absent.extend(named_nodes(selector));
         for node in nodes.iter() {
             absent.remove(&*node.name);
@@ -156,7 +156,7 @@ fn listed(plan: &CallPlan, kind: FanoutKind, located: &Located) -> (Arc<[NodeRef
     let listed = nodes.len();
 
     // Gaps matter unless the call names its nodes, and all of them are listed.
-    let is_named = match &plan.targets {
+    let is_named = match &call.targets {
         TargetFilter::Selector(selector) => matches_only_named(selector),
         targets => !matches!(targets, TargetFilter::AnyNode),
     };

@@ -2,18 +2,23 @@
 
 use std::convert::Infallible;
 use std::future::{pending, poll_fn};
-use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use bytes::Bytes;
-use macula::rpc::{
-    Answer, CallInput, Headers, ItemBuffer, ItemWriter, ReplyItems, Request, RpcError,
-};
+use futures_util::{StreamExt as _, stream};
+use macula::rpc::{Answer, CallInput, Headers, ItemBuffer, ItemWriter, ReplyItems, RpcError};
 use nebula_util::sync::Mutex;
-use tokio::sync::oneshot;
-use tokio::time::sleep;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep};
 
-use super::attempt::ForwardedAttempt;
+use super::call::ForwardedCall;
+use super::errors::AttemptErrors;
+use super::opaque::HopRoute;
+use crate::call::plan::CallPlan;
+use crate::call::routing::outcome::Outcome;
+use crate::call::streams::source::StreamOrigin;
+use crate::contract::payload::streams::item::ERROR_FLAG;
 
 /// Stream items shorter than this are copied. Longer items keep their own buffer.
 const COPY_THRESHOLD_BYTES: usize = 4 << 10;
@@ -26,43 +31,62 @@ enum Interrupted<E> {
     ReceiverClosed,
 }
 
-impl ForwardedAttempt<'_> {
-    /// Makes one attempt at a call that may take or return a stream.
-    pub(super) async fn run_with_streams(&self, request: Request) -> Result<Answer, RpcError> {
-        let (sender, input) = oneshot::channel();
-        let start = Box::new(move |input: CallInput| drop(sender.send(input)));
-        let mut response_future =
-            self.call.mesh().open_vectored(self.target.node, request, Vec::new(), Some(start));
-        let upload = async {
-            if let Ok(input) = input.await {
-                self.forward_input(input).await;
-            }
+impl ForwardedCall<'_> {
+    /// Forwards a call that may take or return a stream.
+    pub(super) async fn run_with_streams(
+        &self,
+        plan: &CallPlan,
+        mut route: HopRoute,
+        mut errors: AttemptErrors<'_>,
+    ) -> Result<Answer, RpcError> {
+        let timeout = self.incoming.lease.deadline() - Instant::now();
+        let (sender, mut inputs) = mpsc::unbounded_channel();
+        route.inputs = Some(sender);
+        let uploads = async {
+            let inputs = stream::poll_fn(|cx| inputs.poll_recv(cx));
+            inputs.for_each_concurrent(None, |input| self.forward_input(input, timeout)).await;
             pending::<Infallible>().await
         };
+
         let reply = async {
-            let response = self.response(&mut response_future).await;
-            match response_future.take_items() {
-                Some(items) => self.forward_result(items, &response.headers).await,
-                None => Ok(Answer { body: response.result?, headers: response.headers }),
+            // Later calls must not wait for the end of a stream.
+            let ticket = None;
+            let payload = self.call_targets(plan, route, ticket, &mut errors).await?;
+            let stream = payload.stream.and_then(|stream| stream.into_remote());
+            let Some((items, mut origin)) = stream else { return Ok(payload.answer) };
+
+            match self.forward_result(items, &mut origin, payload.answer.headers).await {
+                Ok(()) => Ok(Answer::default()),
+                Err(Interrupted::ReceiverClosed) => Err(RpcError::Aborted),
+                Err(Interrupted::Source(error)) => {
+                    let has_replied = true;
+                    origin.set_outcome(Outcome::from_error(&error, has_replied));
+                    errors.record(origin.node.id, error, &Headers::new());
+                    Err(errors.reply_after_start())
+                }
             }
         };
         tokio::select! {
             biased;
             answer = reply => answer,
-            never = upload => match never {},
+            never = uploads => match never {},
         }
     }
 
     /// Requests the caller's input stream only once the handler reads it, so that the call can fail
-    /// over until then.
-    async fn forward_input(&self, mut input: CallInput) {
+    /// over until then. `timeout` is how long the caller waits for the reply after its last item.
+    async fn forward_input(&self, mut input: CallInput, timeout: Duration) {
         if poll_fn(|cx| input.writer.poll_wanted(cx)).await.is_err() {
             return;
         }
-        let Some(mut items) = self.call.incoming.lease.input_items() else { return };
-        self.call.has_items.store(true, Ordering::Relaxed);
+        let Some(mut items) = self.incoming.lease.input_items() else {
+            let reason = "another attempt has consumed the input stream".to_owned();
+            return input.fail(RpcError::Input(reason));
+        };
+        self.input.iter().for_each(|input| input.set_reader());
+
         // From here on the caller enforces the deadline, and cancels the call when it expires.
-        self.call.incoming.lease.lift_deadline();
+        self.incoming.lease.lift_deadline();
         input.begin();
         // The caller's timeouts must follow the handler, which may be a window behind this node.
         items.defer_end();
@@ -80,9 +104,8 @@ impl ForwardedAttempt<'_> {
             Ok(()) => {
                 // The reply reports a failure.
                 poll_fn(|cx| poll_handler(&mut input.writer, cx)).await;
-                if !self.has_reply_stream.load(Ordering::Relaxed) {
-                    self.set_caller_timeout(Some(self.timeout));
-                }
+                let now = Instant::now();
+                *self.reply_wait.lock() = Some(now..now + timeout);
             }
             // The handler must not mistake a truncated input for a complete one.
             Err(Interrupted::Source(error)) => input.fail(RpcError::Input(error.to_string())),
@@ -90,38 +113,39 @@ impl ForwardedAttempt<'_> {
         }
     }
 
+    /// Forwards the reply stream. Its attempt has the outcome of the last item.
     async fn forward_result(
         &self,
         mut items: Box<ReplyItems>,
-        headers: &Headers,
-    ) -> Result<Answer, RpcError> {
-        self.call.has_items.store(true, Ordering::Relaxed);
-        self.has_reply_stream.store(true, Ordering::Relaxed);
-        self.set_caller_timeout(None);
-        self.call.incoming.lease.replace_reply_headers(headers.clone());
-        let mut writer = self.call.incoming.lease.reply_items().map_err(|_| RpcError::Aborted)?;
-        let idle_timeout = self.return_type().and_then(|return_type| return_type.idle_timeout);
-        let mut is_source_pending = false;
+        origin: &mut StreamOrigin,
+        headers: Headers,
+    ) -> Result<(), Interrupted<RpcError>> {
+        let lease = &self.incoming.lease;
+        lease.replace_reply_headers(headers);
+        let mut writer = lease.reply_items().map_err(|_| Interrupted::ReceiverClosed)?;
+
+        let idle_wait = |timeout| Some(Instant::now()..Instant::now().checked_add(timeout)?);
         let next = |cx: &mut Context<'_>| {
             let polled = items.poll_next(cx);
-            if let Poll::Ready(Ok(Some(item))) = &polled {
-                self.record_item(item);
-            }
-            if idle_timeout.is_some() && is_source_pending != polled.is_pending() {
-                is_source_pending = !is_source_pending;
-                self.set_caller_timeout(idle_timeout.filter(|_| is_source_pending));
+            match (&polled, &mut origin.tracked) {
+                (Poll::Ready(Ok(Some(item))), Some(tracked)) => {
+                    let is_error = item.first().is_some_and(|format| format & ERROR_FLAG != 0);
+                    tracked.set(Outcome::from_reply(is_error), None);
+                }
+                (Poll::Ready(Ok(None)), Some(tracked))
+                    if tracked.outcome != Outcome::MethodError =>
+                {
+                    tracked.set(Outcome::Succeeded, None);
+                }
+                (Poll::Pending, Some(tracked)) if tracked.reader_wait.is_none() => {
+                    tracked.reader_wait = self.hints.idle_timeout.and_then(idle_wait);
+                }
+                _ => {}
             }
             polled
         };
-        let delivered = async {
-            self.forward_items(next, |_, _| Poll::Pending, &mut writer).await?;
-            poll_fn(|cx| writer.poll_finish(cx)).await.map_err(|_| Interrupted::ReceiverClosed)
-        };
-        match delivered.await {
-            Ok(()) => Ok(Answer::default()),
-            Err(Interrupted::Source(error)) => Err(error),
-            Err(Interrupted::ReceiverClosed) => Err(RpcError::Aborted),
-        }
+        self.forward_items(next, |_, _| Poll::Pending, &mut writer).await?;
+        poll_fn(|cx| writer.poll_finish(cx)).await.map_err(|_| Interrupted::ReceiverClosed)
     }
 
     /// Writes the items that `next` returns, followed by the end-of-stream marker. While it waits,
@@ -156,7 +180,7 @@ impl ForwardedAttempt<'_> {
             });
             let end = gather.await;
             if std::mem::take(&mut is_first) {
-                self.call.hop.charge(std::mem::take(&mut bytes));
+                self.hop.charge(std::mem::take(&mut bytes));
             }
             if let Some(Ok(())) = end {
                 buffer.push_end();
@@ -168,7 +192,7 @@ impl ForwardedAttempt<'_> {
                 flushed => flushed.map_err(|_| Interrupted::ReceiverClosed),
             });
             flushed.await?;
-            let delay = self.call.hop.pace(bytes);
+            let delay = self.hop.pace(bytes);
             if !delay.is_zero() {
                 sleep(delay).await;
             }

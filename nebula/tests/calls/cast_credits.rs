@@ -1,7 +1,7 @@
 //! A cast that has returned `Ok` runs, however many others its provider has, and if that closes.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -192,6 +192,56 @@ fn graceful_shutdown_of_the_only_provider_loses_no_cast() {
             assert_eq!(site.store.done.load(SeqCst), accepted.iter().sum::<u32>());
         });
     }
+}
+
+#[test]
+fn casts_that_a_shutdown_has_no_time_for_fail_over() {
+    run(1, async |mut cluster| {
+        let site = Site::start(&mut cluster, 16).await;
+        for node in site.senders.iter().chain(&site.senders) {
+            BooksClient::new(node).print(3 * SECOND).cast().await.unwrap();
+        }
+        cluster.node("db-2").serve(site.store.clone()).start().await;
+
+        // The backlog takes 96 s. Only the cast that runs at the end of the grace period is aborted.
+        cluster.shutdown(&site.db).await.unwrap_err();
+        sleep(200 * SECOND).await;
+        let failed: u64 = site.senders.iter().map(|node| node.cast_counts().failed).sum();
+        assert_eq!((site.store.done.load(SeqCst), failed), (31, 1));
+    });
+}
+
+#[tokio::test(start_paused = true)]
+async fn chain_of_casts_without_a_node_needs_no_deep_stack() {
+    #[service]
+    trait Countdown {
+        #[api]
+        async fn count(&self, from: u32);
+    }
+
+    #[derive(Clone, Default)]
+    struct Counter {
+        client: Arc<OnceLock<CountdownClient>>,
+        depth: Arc<AtomicU32>,
+        done: Arc<AtomicU32>,
+    }
+
+    impl Countdown for Counter {
+        async fn count(&self, from: u32) {
+            assert_eq!(self.depth.fetch_add(1, SeqCst), 0, "the first polls are nested");
+            if from > 1 {
+                self.client.get().unwrap().count(from - 1).cast().await.unwrap();
+            }
+            self.depth.fetch_sub(1, SeqCst);
+            self.done.fetch_add(1, SeqCst);
+        }
+    }
+
+    let counter = Counter::default();
+    let client = counter.client.get_or_init(|| CountdownClient::local(counter.clone()));
+    client.count(1000).cast().await.unwrap();
+    sleep(SECOND).await;
+    assert_eq!(counter.done.load(SeqCst), 1000);
 }
 
 #[test]

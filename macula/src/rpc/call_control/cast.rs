@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::{CallControlInner, CHANGED, CallControl, CallLifecycle, FINISHED};
+use super::{CHANGED, CallControl, CallControlInner, CallLifecycle, FINISHED};
 use crate::limits::MAX_TIME_LEFT;
 use crate::rpc::DeadlineBudget;
 

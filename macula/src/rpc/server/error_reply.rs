@@ -19,6 +19,9 @@ pub(crate) fn handler_error_reply(error: HandlerError) -> (ReplyStatus, Bytes) {
         HandlerError::Overloaded { retry_after } => {
             (ReplyStatus::Overloaded { retry_after }, Bytes::new())
         }
+        HandlerError::Incompatible { theirs } => {
+            (ReplyStatus::Incompatible { theirs }, Bytes::new())
+        }
         HandlerError::Expired => (ReplyStatus::Expired, Bytes::new()),
         HandlerError::Draining => (ReplyStatus::Draining, Bytes::new()),
         HandlerError::Overran => (ReplyStatus::Overran, Bytes::new()),

@@ -8,9 +8,9 @@ use macula::directory::View;
 
 use crate::call::error::candidate_report::CandidateReport;
 use crate::call::method::CalledMethod;
-use crate::call::plan::CallPlan;
 use crate::call::plan::no_candidates::NoCandidates;
-use crate::call::plan::proxy::{Proxied, Proxy, ProxyCall, Role};
+use crate::call::plan::outgoing::OutgoingCall;
+use crate::call::plan::proxy::{ProviderQuery, Proxied, Proxy, Role};
 use crate::contract::error::{Error, Result};
 use crate::contract::info::is_internal_service;
 use crate::node::feature::Setup;
@@ -49,13 +49,13 @@ impl Proxy for AbsentProxies {
         lacks(method).map(|_| Role::Exclusive { is_numerous: false })
     }
 
-    fn known(&self, call: ProxyCall<'_>, _: &View) -> Option<Result<Proxied, NoCandidates>> {
-        Some(Err(NoCandidates::Final(self.report(call.plan))))
+    fn known(&self, query: ProviderQuery<'_>, _: &View) -> Option<Result<Proxied, NoCandidates>> {
+        Some(Err(NoCandidates::Final(self.report(query.call))))
     }
 
-    fn report(&self, plan: &CallPlan) -> CandidateReport {
-        let (what, feature) = lacks(&plan.method).unwrap_or_default();
-        plan.empty_report().with_fatal_error(&needs_feature(what, feature))
+    fn report(&self, call: &OutgoingCall) -> CandidateReport {
+        let (what, feature) = lacks(&call.method).unwrap_or_default();
+        call.empty_report().with_fatal_error(&needs_feature(what, feature))
     }
 }
 

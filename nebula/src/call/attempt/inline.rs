@@ -170,10 +170,9 @@ impl<'a> InlineCall<'a> {
     fn abandon(&mut self) -> Option<()> {
         let Self { spec, start, served, running, .. } = self;
         let local_node = spec.node();
-        if let Some(recorder) = spec.recorder(start.started, start.time_budget.deadline()) {
-            let node = NodeRef::local(local_node.as_deref());
-            recorder.cancelled(Some((node.id, &node.name)));
-        }
+        let node = NodeRef::local(local_node.as_deref());
+        spec.recorder(start.started, start.time_budget.deadline())
+            .cancelled(Some((node.id, &node.name)));
 
         // The call's storage for the reply goes away with the caller.
         let method = served.info().at(spec.method.index_in(served)?)?;
@@ -240,9 +239,7 @@ fn report_error(
         let is_local = true;
         record_error(&served.meter(method_index), unit, values, is_local);
     }
-    if let Some(recorder) = spec.recorder(start.started, start.time_budget.deadline()) {
-        recorder.failed_locally(payload);
-    }
+    spec.recorder(start.started, start.time_budget.deadline()).failed_locally(payload);
 
     // The router needs the error to compare the local instance with the other providers.
     let (Some(local_node), Some(history)) =

@@ -26,8 +26,8 @@ use super::local_admission::UnadmittedCall;
 use super::local_handler::{AdmittedHandler, DeadlineWatch, LocalOutcome, spawn_if_pending};
 use super::round_trip::{needs_round_trip, round_trip_reply};
 use crate::call::outcome::failed::{FailedAttempt, FailureContext};
-use crate::call::plan::CallPlan;
 use crate::call::plan::calling_node::{CallingNode, enter};
+use crate::call::plan::outgoing::OutgoingCall;
 use crate::call::plan::tracked::{TrackedAttempt, has_peers, outcome_of};
 use crate::call::reply::NodeRef;
 use crate::call::routing::health::Ticket;
@@ -69,26 +69,27 @@ pub(crate) struct LocalAttempt {
 
 impl LocalAttempt {
     /// Creates an attempt on this service, which takes the values of the payload. Nothing runs
-    /// before the first poll, unless the plan [spawns](CallPlan::spawns_local) the attempt.
+    /// before the first poll, unless the plan [spawns](OutgoingCall::spawns_local) the attempt.
     pub(crate) fn new(
-        local_node: Option<Arc<CallingNode>>,
         served: Arc<ServedService>,
-        plan: &CallPlan,
+        call: &OutgoingCall,
         began: Instant,
         mut start: LocalStart,
         payload: &mut dyn CallPayload,
     ) -> Self {
+        let local_node = call.local_node.clone();
+
         // A handler that was polled inline may already have extended its deadline.
         let control = match &mut start {
-            LocalStart::Running(call, _) => call.control(),
+            LocalStart::Running(running, _) => running.control(),
             _ => None,
         };
-        let control = control.unwrap_or_else(|| CallControl::new(plan.local_budget()));
+        let control = control.unwrap_or_else(|| CallControl::new(call.local_budget()));
         let deadline = DeadlineWatch {
             control: control.clone(),
-            caller_cancellation: plan.cancellation.clone(),
+            caller_cancellation: call.cancellation.clone(),
             local_node: local_node.clone(),
-            method: plan.method.index_in(&served).and_then(|index| served.info().at(index)),
+            method: call.method.index_in(&served).and_then(|index| served.info().at(index)),
             began,
         };
 
@@ -100,7 +101,7 @@ impl LocalAttempt {
             (LocalStart::Running(..), None) => Err(RpcError::UnknownMethod.into()),
             (LocalStart::Failed(failure), _) => Err(failure),
             (LocalStart::New(args), _) => {
-                let call = UnadmittedCall::new(local_node.clone(), Arc::clone(&served), plan);
+                let call = UnadmittedCall::new(Arc::clone(&served), call);
                 call.take_values(args, payload).map(|values| call.run(values, deadline).boxed())
             }
         };
@@ -108,8 +109,8 @@ impl LocalAttempt {
             future.unwrap_or_else(|failure| ready(LocalOutcome::Failed(None, failure)).boxed());
 
         let mut attempt = Self { local_node, served, began, control, future, tracked: None };
-        attempt.update_suspicion(plan);
-        if plan.spawns_local {
+        attempt.update_suspicion(call);
+        if call.spawns_local {
             let _entered = enter(attempt.local_node.as_deref());
             attempt.future = spawn_if_pending(attempt.future);
         }
@@ -118,20 +119,20 @@ impl LocalAttempt {
 
     /// Tracks the attempt if the local instance is suspect. Otherwise makes a congested instance
     /// suspect, so that later calls compare it with the other providers.
-    fn update_suspicion(&mut self, plan: &CallPlan) {
-        let Some(router) = plan.router() else { return };
+    fn update_suspicion(&mut self, call: &OutgoingCall) {
+        let Some(router) = call.router() else { return };
 
         if router.is_local_suspect() {
-            self.tracked = self.track(plan).map(Box::new);
+            self.tracked = self.track(call).map(Box::new);
             match &mut self.tracked {
                 // This outcome stands if the attempt is dropped before `report` replaces it.
-                Some(tracked) => tracked.set(Outcome::Dropped, Some(plan.time_budget.deadline())),
+                Some(tracked) => tracked.set(Outcome::Dropped, Some(call.time_budget.deadline())),
                 // No other node could take the calls.
                 None => router.set_local_suspect(false),
             }
-        } else if let Some(method_index) = plan.method.index_in(&self.served)
+        } else if let Some(method_index) = call.method.index_in(&self.served)
             && self.served.is_congested(method_index)
-            && self.local_node.as_ref().is_some_and(|node| has_peers(node, plan.method.wire_id()))
+            && self.local_node.as_ref().is_some_and(|node| has_peers(node, call.method.wire_id()))
         {
             router.set_local_suspect(true);
         }
@@ -140,15 +141,15 @@ impl LocalAttempt {
     /// Creates a tracker. Returns `None` unless the method has an adaptive router and another
     /// provider to compare with.
     #[cold]
-    fn track(&self, plan: &CallPlan) -> Option<TrackedAttempt> {
+    fn track(&self, call: &OutgoingCall) -> Option<TrackedAttempt> {
         let local_node = self.local_node.as_ref()?;
-        let ticket = Ticket::local(self.began, plan.counts_for_error_rate());
-        TrackedAttempt::local(local_node, plan.router()?, plan.method.wire_id(), ticket)
+        let ticket = Ticket::local(self.began, call.counts_for_error_rate);
+        TrackedAttempt::local(local_node, call.router()?, call.method.wire_id(), ticket)
     }
 
     /// Takes the tracker. The attempt of a healthy instance gets one only now.
-    fn take_tracked(&mut self, plan: &CallPlan) -> Option<TrackedAttempt> {
-        self.tracked.take().map(|tracked| *tracked).or_else(|| self.track(plan))
+    fn take_tracked(&mut self, call: &OutgoingCall) -> Option<TrackedAttempt> {
+        self.tracked.take().map(|tracked| *tracked).or_else(|| self.track(call))
     }
 
     /// The node that runs the attempt.
@@ -158,25 +159,25 @@ impl LocalAttempt {
 
     pub(super) fn poll(
         &mut self,
-        plan: &CallPlan,
+        call: &OutgoingCall,
         payload: &mut dyn CallPayload,
         cx: &mut TaskContext<'_>,
     ) -> Poll<AttemptResult> {
         let _entered = enter(self.local_node.as_deref());
         let result = match ready!(self.future.poll_unpin(cx)) {
             LocalOutcome::Replied(values, headers) => {
-                self.store_reply(values, plan, payload).map(|()| headers)
+                self.store_reply(values, call, payload).map(|()| headers)
             }
             LocalOutcome::Opened(items, headers) => {
                 let local_node = self.local_node.clone();
-                let method = plan.method.clone();
+                let method = call.method.clone();
                 let node = self.node();
                 let path = Path::Local;
                 let began = self.began;
-                let tracked = self.take_tracked(plan);
+                let tracked = self.take_tracked(call);
                 let origin = StreamOrigin { local_node, method, node, path, began, tracked };
-                payload.open(&mut Some(OpenedStream::new(*items, origin, plan)));
-                plan.recorder().inspect(|recorder| recorder.succeeded_locally());
+                payload.open(&mut Some(OpenedStream::new(*items, origin, call)));
+                call.recorder().succeeded_locally();
                 return Poll::Ready(Ok(headers));
             }
             LocalOutcome::Failed(values, failure) => {
@@ -193,28 +194,28 @@ impl LocalAttempt {
             Err(failure) => outcome_of(failure),
         };
         // The delay of a hedge is derived from the latencies of the candidates.
-        if plan.hedge.is_some()
+        if call.hedge.is_some()
             && result.is_ok()
-            && let Some(history) = &plan.history
+            && let Some(history) = &call.history
         {
             history.latency.observe(&self.node().id, self.began.elapsed());
         }
-        self.report(outcome, plan, payload);
-        Poll::Ready(result.map_err(|failure| self.failed_attempt(*failure, plan)))
+        self.report(outcome, call, payload);
+        Poll::Ready(result.map_err(|failure| self.failed_attempt(*failure, call)))
     }
 
     /// Reports the outcome to the statistics and to the router.
-    fn report(&mut self, outcome: Outcome, plan: &CallPlan, payload: &mut dyn CallPayload) {
-        match (plan.recorder(), outcome) {
-            (Some(recorder), Outcome::Succeeded) => recorder.succeeded_locally(),
-            (Some(recorder), Outcome::MethodError) => recorder.failed_locally(payload),
+    fn report(&mut self, outcome: Outcome, call: &OutgoingCall, payload: &mut dyn CallPayload) {
+        match outcome {
+            Outcome::Succeeded => call.recorder().succeeded_locally(),
+            Outcome::MethodError => call.recorder().failed_locally(payload),
             // The driver decides whether a failed attempt fails the call.
             _ => {}
         }
 
         if self.tracked.is_none() && outcome == Outcome::Succeeded {
-            plan.router().inspect(|router| router.count_local_success());
-        } else if let Some(mut tracked) = self.take_tracked(plan) {
+            call.router().inspect(|router| router.count_local_success());
+        } else if let Some(mut tracked) = self.take_tracked(call) {
             tracked.set(outcome, Some(self.control.deadline()));
         }
     }
@@ -223,14 +224,14 @@ impl LocalAttempt {
     fn store_reply(
         &self,
         mut values: Box<dyn TypedPayload>,
-        plan: &CallPlan,
+        call: &OutgoingCall,
         payload: &mut dyn CallPayload,
     ) -> Result<(), Box<Failure>> {
         let Some(caller_values) = payload.values() else {
             // The caller has no typed values to swap the reply into.
-            let reply = match plan.method.stored_signature() {
+            let reply = match call.method.stored_signature() {
                 Some(_) => stored::write_outcome(&mut *values),
-                None => CallCodec::take_from(&mut plan.headers.clone())
+                None => CallCodec::take_from(&mut call.headers.clone())
                     .unwrap_or_default()
                     .write_reply(&*values),
             };
@@ -249,7 +250,7 @@ impl LocalAttempt {
     /// Builds the error of the attempt. A closed service is reported as unavailable, and a method
     /// that an open service cannot dispatch as incompatible.
     #[cold]
-    fn failed_attempt(&self, failure: Failure, plan: &CallPlan) -> Box<FailedAttempt> {
+    fn failed_attempt(&self, failure: Failure, call: &OutgoingCall) -> Box<FailedAttempt> {
         let unavailable = || {
             let is_draining =
                 self.local_node.as_ref().is_some_and(|local_node| local_node.mesh.is_draining());
@@ -260,7 +261,7 @@ impl LocalAttempt {
             Failure::Rpc(RpcError::Draining) => unavailable(),
             Failure::Rpc(RpcError::UnknownMethod) if self.served.is_closed() => unavailable(),
             Failure::Rpc(RpcError::UnknownMethod) => {
-                let index = plan.method.index_in(&self.served);
+                let index = call.method.index_in(&self.served);
                 let method = index.and_then(|index| self.served.info().at(index));
                 let theirs = method.map_or([0; 8], MethodInfo::key);
                 Failure::Rpc(RpcError::Incompatible { theirs })
@@ -273,8 +274,8 @@ impl LocalAttempt {
             path: Path::Local,
             elapsed: self.began.elapsed(),
             time_budget: self.control.budget(),
-            key: plan.method.key().unwrap_or_default(),
-            waits_until_accepted: plan.waits_until_accepted() || self.served.is_changing_plugins(),
+            key: call.method.key().unwrap_or_default(),
+            waits_until_accepted: call.waits_until_accepted() || self.served.is_changing_plugins(),
             executed: None,
         };
         FailedAttempt::new(failure, &context)

@@ -14,9 +14,10 @@ use tokio::time::Instant;
 use super::local_handler::{AdmittedHandler, DeadlineWatch, LocalOutcome, LocalStreams};
 use super::round_trip::{needs_round_trip, round_trip_args};
 use crate::call::method::CalledMethod;
+use crate::call::plan::StreamOptions;
 use crate::call::plan::calling_node::CallingNode;
 use crate::call::plan::observe::record_attempt;
-use crate::call::plan::{CallPlan, StreamOptions};
+use crate::call::plan::outgoing::OutgoingCall;
 use crate::call::reply::IN_PROCESS;
 use crate::contract::context::Context;
 use crate::contract::payload::codec::CallCodec;
@@ -46,24 +47,20 @@ pub(super) struct UnadmittedCall {
 }
 
 impl UnadmittedCall {
-    pub(super) fn new(
-        local_node: Option<Arc<CallingNode>>,
-        served: Arc<ServedService>,
-        plan: &CallPlan,
-    ) -> Self {
-        let mut headers = plan.headers.clone();
+    pub(super) fn new(served: Arc<ServedService>, call: &OutgoingCall) -> Self {
+        let mut headers = call.headers.clone();
         let codec = CallCodec::take_from(&mut headers).unwrap_or_default();
 
         Self {
-            method_index: plan.method.index_in(&served).unwrap_or(u16::MAX),
-            local_node,
+            method_index: call.method.index_in(&served).unwrap_or(u16::MAX),
+            local_node: call.local_node.clone(),
             served,
-            method: plan.method.clone(),
-            time_budget: plan.time_budget,
+            method: call.method.clone(),
+            time_budget: call.time_budget,
             headers,
             codec,
-            streams: plan.streams,
-            is_nested: plan.is_nested,
+            streams: call.streams.as_deref().copied(),
+            is_nested: call.is_nested,
         }
     }
 

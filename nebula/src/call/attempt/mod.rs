@@ -26,8 +26,7 @@ use crate::call::encoding::NegotiatedEncoding;
 use crate::call::encoding::encoded_args::Arguments;
 use crate::call::error::attempt::{Attempt, Ending, Executed, Outcome, Phase};
 use crate::call::outcome::failed::FailedAttempt;
-use crate::call::plan::CallPlan;
-use crate::call::plan::calling_node::CallingNode;
+use crate::call::plan::outgoing::OutgoingCall;
 use crate::call::reply::NodeRef;
 use crate::cluster::logic::snapshot::{Path, path_to};
 
@@ -49,33 +48,32 @@ impl RunningAttempt {
     /// Returns an error message if the arguments cannot be sent.
     #[inline(always)]
     pub(crate) fn start(
-        local_node: Option<&Arc<CallingNode>>,
-        plan: &CallPlan,
+        call: &OutgoingCall,
         node: &NodeRef,
         args: &mut Arguments<'_>,
         options: AttemptOptions<'_, '_>,
     ) -> Result<Self, String> {
-        if let Some(served) = &plan.local
+        let local_node = call.local_node.as_ref();
+        if let Some(served) = &call.local
             && local_node.is_none_or(|local_node| node.id == local_node.id())
         {
             if args.is_retained {
                 // The handler consumes the arguments, so other attempts need an encoded copy.
-                let codec = NegotiatedEncoding::initial(plan.types_key).codec();
+                let codec = NegotiatedEncoding::initial(call.types_key).codec();
                 args.encode(codec).discard("only a remote attempt then fails");
             }
 
             let served = Arc::clone(served);
             let payload = &mut *args.payload;
             let start = LocalStart::New(args.encoded.retained_if_consumed(payload));
-            let attempt =
-                LocalAttempt::new(local_node.cloned(), served, plan, options.began, start, payload);
+            let attempt = LocalAttempt::new(served, call, options.began, start, payload);
             return Ok(Self::Local(attempt));
         }
 
         let Some(local_node) = local_node else {
             return Err("the client has no node to send the arguments from".to_owned());
         };
-        let attempt = RemoteAttempt::start(local_node, plan, node, args, options)?;
+        let attempt = RemoteAttempt::start(local_node, call, node, args, options)?;
         Ok(Self::Remote(attempt))
     }
 
@@ -112,11 +110,12 @@ impl RunningAttempt {
     }
 
     /// Returns the log entry of this attempt if it is cancelled now.
-    pub(crate) fn cancelled_entry(&self, local_node: Option<&CallingNode>) -> Attempt {
+    pub(crate) fn cancelled_entry(&self, call: &OutgoingCall) -> Attempt {
         let (path, began) = match self {
             Self::Local(attempt) => (Path::Local, attempt.began),
             Self::Remote(attempt) => {
-                let path = local_node.map(|node| path_to(&node.mesh, &attempt.target.id));
+                let path =
+                    call.local_node.as_ref().map(|node| path_to(&node.mesh, &attempt.target.id));
                 (path.unwrap_or(Path::Direct), attempt.began)
             }
         };
@@ -134,37 +133,32 @@ impl RunningAttempt {
     }
 
     /// Reports an attempt that is about to be dropped as lost, if its node is unresponsive.
-    pub(crate) fn report_if_unresponsive(
-        &mut self,
-        local_node: Option<&CallingNode>,
-        plan: &CallPlan,
-    ) {
-        if let (Self::Remote(attempt), Some(local_node)) = (self, local_node) {
-            attempt.report_if_unresponsive(local_node, plan);
+    pub(crate) fn report_if_unresponsive(&mut self, call: &OutgoingCall) {
+        if let (Self::Remote(attempt), Some(local_node)) = (self, &call.local_node) {
+            attempt.report_if_unresponsive(local_node, call);
         }
     }
 
     /// Finishes the attempt if it has succeeded remotely, and returns the reply undecoded, with the
     /// duration of the attempt. Runs no code of the application.
     #[inline]
-    pub(crate) fn take_success(&mut self, plan: &CallPlan) -> Option<(Bytes, Duration)> {
+    pub(crate) fn take_success(&mut self, call: &OutgoingCall) -> Option<(Bytes, Duration)> {
         let Self::Remote(attempt) = self else { return None };
         let (body, at) = attempt.take_plain_reply()?;
-        Some((body, attempt.record_reply(plan, at, None)))
+        Some((body, attempt.record_reply(call, at, None)))
     }
 
     /// Polls the attempt, which decodes its reply into the payload of `args`.
     #[inline]
     pub(crate) fn poll(
         &mut self,
-        local_node: Option<&Arc<CallingNode>>,
-        plan: &CallPlan,
+        call: &OutgoingCall,
         args: &mut Arguments<'_>,
         cx: &mut Context<'_>,
     ) -> Poll<AttemptResult> {
-        match (self, local_node) {
-            (Self::Local(attempt), _) => attempt.poll(plan, args.payload, cx),
-            (Self::Remote(attempt), Some(local_node)) => attempt.poll(local_node, plan, args, cx),
+        match (self, &call.local_node) {
+            (Self::Local(attempt), _) => attempt.poll(call, args.payload, cx),
+            (Self::Remote(attempt), Some(local_node)) => attempt.poll(local_node, call, args, cx),
             (Self::Remote(_), None) => unreachable!("only a node starts a remote attempt"),
         }
     }

@@ -33,16 +33,17 @@ use super::AttemptResult;
 use crate::call::encoding::NegotiatedEncoding;
 use crate::call::encoding::encoded_args::Arguments;
 use crate::call::error::attempt::Outcome as Cause;
-use crate::call::outcome::counters;
 use crate::call::outcome::failed::{FailedAttempt, FailureContext};
 use crate::call::plan::calling_node::{CallingNode, enter};
 use crate::call::plan::history::MethodHistory;
-use crate::call::plan::observe::record_attempt;
-use crate::call::plan::{CallPlan, CastStep, tracked};
+use crate::call::plan::outgoing::{CastStep, OutgoingCall};
+use crate::call::plan::proxy::{ProxyRoute, RouteRef};
+use crate::call::plan::tracked;
 use crate::call::reply::NodeRef;
 use crate::call::routing::health::Ticket;
 use crate::call::routing::outcome::Outcome;
 use crate::cluster::logic::snapshot::path_to;
+use crate::contract::fields::WantsReport;
 use crate::serve::failure::Failure;
 
 pub(crate) struct RemoteAttempt {
@@ -50,6 +51,8 @@ pub(crate) struct RemoteAttempt {
     pub(super) began: Instant,
     terms: RequestTerms,
     response: ResponseFuture,
+    /// The route to the target. The call may have found another one since.
+    route: Option<Arc<dyn ProxyRoute>>,
     /// The history of the method, if one is kept.
     history: Option<Arc<MethodHistory>>,
     /// `None` once the end of the attempt is reported, or if no router tracks the attempt.
@@ -93,6 +96,7 @@ struct Watch {
 /// The options of an attempt.
 pub(crate) struct AttemptOptions<'t, 'w> {
     pub(crate) began: Instant,
+    pub(crate) route: RouteRef<'t>,
     /// Whether the call could go to another node.
     pub(crate) has_alternative: bool,
     /// The polling task's context, needed to send the request immediately. If `None`, the request
@@ -102,11 +106,11 @@ pub(crate) struct AttemptOptions<'t, 'w> {
 
 impl RequestTerms {
     #[inline]
-    fn new(plan: &CallPlan, key: [u8; 8]) -> Self {
+    fn new(call: &OutgoingCall, key: [u8; 8]) -> Self {
         Self {
-            time_budget: plan.time_budget,
+            time_budget: call.time_budget,
             key,
-            encoding: NegotiatedEncoding::initial(plan.types_key),
+            encoding: NegotiatedEncoding::initial(call.types_key),
             has_alternative: false,
             needs_same_types: false,
             requests_run_time: false,
@@ -117,15 +121,15 @@ impl RequestTerms {
 impl RemoteAttempt {
     #[inline(always)]
     fn new(
-        plan: &CallPlan,
+        call: &OutgoingCall,
         target: &NodeRef,
         terms: RequestTerms,
         began: Instant,
         ticket: Option<Ticket>,
         response: ResponseFuture,
     ) -> Self {
-        if plan.cast != Some(CastStep::Ask) {
-            record_attempt(&target.name);
+        if call.cast != Some(CastStep::Ask) {
+            call.recorder().attempt_started(target);
         }
 
         Self {
@@ -134,7 +138,8 @@ impl RemoteAttempt {
             began,
             terms,
             response,
-            history: plan.history.clone(),
+            route: None,
+            history: call.attempt_history().cloned(),
             watch: None,
             resends: 0,
             is_waker_registered: false,
@@ -149,43 +154,51 @@ impl RemoteAttempt {
     #[inline(always)]
     pub(super) fn start(
         local_node: &Arc<CallingNode>,
-        plan: &CallPlan,
+        call: &OutgoingCall,
         target: &NodeRef,
         args: &mut Arguments<'_>,
         options: AttemptOptions<'_, '_>,
     ) -> Result<Self, String> {
-        let AttemptOptions { began, has_alternative, task } = options;
-        let mut terms = RequestTerms::new(plan, plan.signature_key_for(local_node, &target.id));
+        let AttemptOptions { began, route, has_alternative, task } = options;
+        let mut terms =
+            RequestTerms::new(call, call.signature_key_for(local_node, &target.id, route));
         terms.has_alternative = has_alternative;
 
         // The encoding that earlier calls have negotiated saves a resend.
-        let history = plan.history.as_ref().filter(|_| plan.types_key.is_typed());
-        let negotiated = history.and_then(|history| match plan.via.provider(&target.id) {
-            Some(provider) => history.encoding_for_types(provider.types?, plan.types_key),
-            None => history.encoding(&local_node.mesh, &target.id, plan.types_key),
+        let history = call.attempt_history().filter(|_| call.types_key.is_typed());
+        let provider = route.and_then(|route| route.provider(&target.id));
+        let negotiated = history.and_then(|history| match provider {
+            Some(provider) => history.encoding_for_types(provider.types?, call.types_key),
+            None => history.encoding(&local_node.mesh, &target.id, call.types_key),
         });
         terms.encoding = negotiated.unwrap_or(terms.encoding);
 
         // The node's load matters only to a call that could go elsewhere.
-        let may_request_load =
-            has_alternative && plan.gets_load_reports() && !plan.policy.is_pinned();
-        let ticket = Ticket::remote(began, plan.counts_for_error_rate(), may_request_load);
+        // A proxy would report that of a node behind it, and a report that the caller of a
+        // forwarded call has asked for belongs to that caller.
+        let may_request_load = has_alternative
+            && call.streams.is_none()
+            && !call.policy.is_pinned()
+            && !route.is_some_and(|route| route.chooses_provider())
+            && !(call.is_forwarded() && call.headers.has_field::<WantsReport>());
+        let ticket = Ticket::remote(began, call.counts_for_error_rate, may_request_load);
 
         // If the proxy fans the call out, the attempt says nothing about its provider.
-        let is_delegated = plan.via.route.as_ref().is_some_and(|route| route.fans_out());
-        let router = plan.router().filter(|_| !is_delegated);
-        let ticket = router.map(|router| router.begin(&target.id, ticket));
+        let is_delegated = route.is_some_and(|route| route.fans_out());
+        let tracked = call.attempt_history().filter(|_| !is_delegated);
+        let ticket = tracked.map(|history| history.router.begin(&target.id, ticket));
 
-        let mut attempt = Self::new(plan, target, terms, began, ticket, ResponseFuture::default());
+        let mut attempt = Self::new(call, target, terms, began, ticket, ResponseFuture::default());
+        attempt.route = route.cloned();
         let is_sampled =
             || history.is_some_and(|history| history.router.batcher.requests_run_time());
         attempt.terms.requests_run_time =
             attempt.requests_load() || (has_alternative && is_sampled());
-        if plan.cancellation.is_some() || plan.is_multicast {
+        if call.cancellation.is_some() || call.is_multicast() {
             let cancellation =
-                plan.cancellation.clone().map(|token| Box::pin(token.cancelled_owned()));
+                call.cancellation.clone().map(|token| Box::pin(token.cancelled_owned()));
             attempt.watch = Some(Box::new(Watch {
-                extension: plan.is_multicast.then(DeadlineExtension::default),
+                extension: call.is_multicast().then(DeadlineExtension::default),
                 sent: cancellation.is_some().then(SentFlag::default),
                 cancellation,
                 barrier: None,
@@ -193,12 +206,12 @@ impl RemoteAttempt {
         }
 
         if let Err(reason) =
-            attempt.send(local_node, plan, args, task.map(|task| (began, task.waker())))
+            attempt.send(local_node, call, args, task.map(|task| (began, task.waker())))
         {
             attempt.report_outcome(Outcome::Inconclusive);
             return Err(reason);
         }
-        if plan.policy.is_pinned() && !attempt.is_on_lane() {
+        if call.policy.is_pinned() && !attempt.is_on_lane() {
             attempt.watch.get_or_insert_default().barrier = Some(attempt.barrier(local_node));
         }
         Ok(attempt)
@@ -208,36 +221,36 @@ impl RemoteAttempt {
     /// `queue`. Returns `None` if nothing was sent, because the target needs a request of its own.
     #[inline(always)]
     pub(crate) fn start_shared(
-        local_node: &CallingNode,
-        plan: &CallPlan,
+        call: &OutgoingCall,
         target: &NodeRef,
         request: &mut SharedRequest,
         queue: &Arc<CompletionQueue>,
         index: usize,
     ) -> Option<Self> {
-        if !request.suits(local_node, plan, target) {
+        let local_node = call.local_node.as_deref()?;
+        if !request.suits(local_node, call, target) {
             return None;
         }
         let response =
             local_node.mesh.send_queued(&target.id, &mut request.template, queue, index)?;
-        let ticket = plan.router().map(|router| router.begin_multicast(&target.id, request.ticket));
-        Some(Self::new(plan, target, request.terms, request.ticket.began, ticket, response))
+        let ticket = call.router().map(|router| router.begin_multicast(&target.id, request.ticket));
+        Some(Self::new(call, target, request.terms, request.ticket.began, ticket, response))
     }
 
     #[inline]
     pub(super) fn poll(
         &mut self,
         local_node: &Arc<CallingNode>,
-        plan: &CallPlan,
+        call: &OutgoingCall,
         args: &mut Arguments<'_>,
         cx: &mut Context<'_>,
     ) -> Poll<AttemptResult> {
         match self.take_plain_reply() {
             Some((body, at)) => {
-                let finished = self.finish_plain(&body, at, local_node, plan, args.payload);
+                let finished = self.finish_plain(&body, at, local_node, call, args.payload);
                 Poll::Ready(finished.map(|_| rpc::Headers::new()))
             }
-            None => self.poll_response(local_node, plan, args, cx),
+            None => self.poll_response(local_node, call, args, cx),
         }
     }
 
@@ -246,12 +259,12 @@ impl RemoteAttempt {
     fn poll_response(
         &mut self,
         local_node: &Arc<CallingNode>,
-        plan: &CallPlan,
+        call: &OutgoingCall,
         args: &mut Arguments<'_>,
         cx: &mut Context<'_>,
     ) -> Poll<AttemptResult> {
         // Opening a stream needs timers.
-        let _entered = plan.streams.and_then(|_| enter(Some(local_node)));
+        let _entered = call.streams.as_ref().and_then(|_| enter(Some(local_node)));
 
         // Each iteration polls one request. Only a resend in another encoding needs a second one.
         // A request that has just been sent with this task's waker is woken by its response.
@@ -264,15 +277,15 @@ impl RemoteAttempt {
             }
 
             let Poll::Ready(response) = self.response.poll_unpin(cx) else { break };
-            match self.next_encoding(&response, local_node, plan, args.payload)? {
+            match self.next_encoding(&response, local_node, call, args.payload)? {
                 Some(next) => self.terms.encoding = next,
-                None => return Poll::Ready(self.finish(response, local_node, plan, args.payload)),
+                None => return Poll::Ready(self.finish(response, local_node, call, args.payload)),
             }
 
             self.terms.time_budget = response.term;
-            if let Err(reason) = self.resend(local_node, plan, args, cx) {
+            if let Err(reason) = self.resend(local_node, call, args, cx) {
                 let failure = Failure::Unencodable(reason);
-                return Poll::Ready(Err(self.failed_attempt(failure, local_node, plan)));
+                return Poll::Ready(Err(self.failed_attempt(failure, local_node, call)));
             }
         }
 
@@ -287,7 +300,7 @@ impl RemoteAttempt {
         } else {
             Failure::Cancelled(Phase::Dial, rpc::Executed::No)
         };
-        Poll::Ready(Err(self.failed_attempt(failure, local_node, plan)))
+        Poll::Ready(Err(self.failed_attempt(failure, local_node, call)))
     }
 
     #[inline]
@@ -315,6 +328,11 @@ impl RemoteAttempt {
         self.is_on_lane() && self.response.deadline().is_none()
     }
 
+    /// Whether the target is a proxy, which chooses the provider.
+    fn is_to_proxy(&self) -> bool {
+        self.route.as_ref().is_some_and(|route| route.chooses_provider())
+    }
+
     /// Whether the router wants the load from the node's report.
     #[inline]
     fn requests_load(&self) -> bool {
@@ -335,12 +353,12 @@ impl RemoteAttempt {
 
     /// Reports an abandoned attempt as lost if its node is unresponsive.
     #[cold]
-    pub(super) fn report_if_unresponsive(&mut self, local_node: &CallingNode, plan: &CallPlan) {
+    pub(super) fn report_if_unresponsive(&mut self, local_node: &CallingNode, call: &OutgoingCall) {
         if self.progress() == Progress::Unresponsive {
             self.report_outcome(Outcome::Lost);
             self.record_unanswered_latency();
-            let failed = self.failed_attempt(Failure::Rpc(rpc::RpcError::Silent), local_node, plan);
-            plan.recorder().inspect(|recorder| recorder.unanswered(&failed.attempt));
+            let failed = self.failed_attempt(Failure::Rpc(rpc::RpcError::Silent), local_node, call);
+            call.recorder().unanswered(&failed.attempt);
         }
     }
 
@@ -351,7 +369,7 @@ impl RemoteAttempt {
         &self,
         failure: Failure,
         local_node: &CallingNode,
-        plan: &CallPlan,
+        call: &OutgoingCall,
     ) -> Box<FailedAttempt> {
         let context = FailureContext {
             node: self.target.clone(),
@@ -359,7 +377,7 @@ impl RemoteAttempt {
             elapsed: self.began.elapsed(),
             time_budget: self.terms.time_budget,
             key: self.terms.key,
-            waits_until_accepted: plan.waits_until_accepted(),
+            waits_until_accepted: call.waits_until_accepted(),
             // A request for samples runs no method.
             executed: matches!(self.terms.encoding, NegotiatedEncoding::Samples(_))
                 .then_some(rpc::Executed::No),
@@ -371,17 +389,17 @@ impl RemoteAttempt {
             failed.attempt.outcome,
             Cause::Overloaded | Cause::Denied(_) | Cause::Panicked
         );
-        if !keeps_route && let Some(route) = &plan.via.route {
+        if !keeps_route && let Some(route) = &self.route {
             route.invalidate();
         }
 
-        counters::count_failed_attempt(&local_node.name, &failed.attempt.outcome);
+        call.recorder().attempt_failed(&failed.attempt.outcome);
         failed
     }
 
     /// Returns the ticket to the router with this outcome. Only the first report has an effect.
     #[inline]
-    fn report(&mut self, outcome: Outcome, deadline: Instant) {
+    pub(crate) fn report(&mut self, outcome: Outcome, deadline: Instant) {
         if let (Some(ticket), Some(history)) = (self.ticket.take(), &self.history) {
             tracked::report(&history.router, &self.target, ticket, deadline, outcome);
         }

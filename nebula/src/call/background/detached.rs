@@ -6,6 +6,8 @@
 //! to a task.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll, Wake, Waker};
 
 use nebula_util::sync::Mutex;
@@ -20,6 +22,11 @@ pub(crate) trait Detachable: Future<Output = ()> + Send + 'static {
     /// Resolves when the call cannot continue that way.
     fn poll_in_place(&mut self, cx: &Context<'_>) -> Poll<()>;
 
+    /// Whether the call was polled with its [`Detached`] waker, and only waits for a connection.
+    fn is_parked(&self) -> bool {
+        false
+    }
+
     fn is_finished(&self) -> bool;
 }
 
@@ -29,8 +36,12 @@ pub(super) type DetachedCalls = Mutex<Option<Slab<Waker>>>;
 /// The node that makes a call.
 type Owner = dyn AsRef<BackgroundCalls> + Send + Sync;
 
-/// The `Option` is taken when the call finishes or moves to a task.
-pub(crate) struct Detached<C>(Mutex<Option<Running<C>>>);
+pub(crate) struct Detached<C> {
+    /// Taken when the call finishes or moves to a task.
+    running: Mutex<Option<Running<C>>>,
+    /// Tells [`run`](Self::run) of a wake that has come before it.
+    was_woken: AtomicBool,
+}
 
 struct Running<C> {
     call: C,
@@ -53,32 +64,37 @@ where
 impl<C: Detachable> Detached<C> {
     /// Creates the waker of a call that is polled before it is [detached](Self::run).
     pub(crate) fn new() -> Arc<Self> {
-        Arc::new(Self(Mutex::new(None)))
+        Arc::new(Self { running: Mutex::new(None), was_woken: AtomicBool::new(false) })
     }
 
     pub(crate) fn run(self: Arc<Self>, call: C, local_node: Arc<Owner>) {
         let waker = Waker::from(Arc::clone(&self));
 
         // Locked first, so that a concurrent stop finds the call.
-        let mut state = self.0.lock();
+        let mut state = self.running.lock();
         let background = (*local_node).as_ref();
         let key = background.detached.lock().as_mut().map(|calls| calls.insert(waker));
         let Some(key) = key else { return };
         let _running = background.tasks.token();
+        let is_parked = call.is_parked();
         *state = Some(Running { call, local_node, key, _running });
         drop(state);
 
         // The first wake registers the waker, or makes up for an earlier one.
-        self.wake();
+        if !is_parked || self.was_woken.load(Relaxed) {
+            self.wake();
+        }
     }
 }
 
 impl<C: Detachable> Wake for Detached<C> {
     // A connection holds no lock while it wakes a call.
     fn wake(self: Arc<Self>) {
+        // Set before the lock is taken, so that either `run` sees it, or this wake finds the call.
+        self.was_woken.store(true, Relaxed);
         let waker = Waker::from(Arc::clone(&self));
         let cx = Context::from_waker(&waker);
-        let ended = self.0.lock().take_if(|running| {
+        let ended = self.running.lock().take_if(|running| {
             (*running.local_node).as_ref().has_stopped()
                 || running.call.poll_in_place(&cx).is_ready()
         });

@@ -5,7 +5,7 @@
 
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
 
@@ -24,10 +24,11 @@ use crate::call::error::attempt_log::AttemptLog;
 use crate::call::options::headers::is_actor_waiting;
 use crate::call::options::not_a_future::not_a_future;
 use crate::call::options::via;
-use crate::call::plan::CallPlan;
+use crate::call::plan::Delivery;
 use crate::call::plan::calling_node::{CallingNode, in_runtime, spawn};
-use crate::call::plan::credits::{Credit, CreditWait, flow_of};
+use crate::call::plan::credits::{Credit, CreditWait, Window, flow_of};
 use crate::call::plan::observe::{in_span, observe_call, outcome_of_error};
+use crate::call::plan::outgoing::OutgoingCall;
 use crate::call::plan::spec::{CallSpec, UnsentCall};
 use crate::call::plan::start::CallStart;
 use crate::call::unicast::driver::CallDriver;
@@ -110,8 +111,11 @@ fn cast(
 ) -> BoxFuture<'_, Result<(), CallError>> {
     async move {
         let mut span = observe_call(&mut spec, &mut *payload, "cast");
-        let begin = in_runtime(spec.node(), begin(&mut spec, &mut *payload, max_in_flight));
-        let started = in_span(span.as_mut(), begin).await;
+        let started = {
+            let node = spec.node();
+            let begin = pin!(begin(&mut spec, &mut *payload, max_in_flight));
+            in_span(span.as_deref_mut(), in_runtime(node, begin)).await
+        };
         if let (Err(error), Some(span)) = (&started, &mut span) {
             span.fail(outcome_of_error(error), error.failure_message());
         }
@@ -120,7 +124,7 @@ fn cast(
         let call = match span {
             None => call,
             // The span is detached together with the call.
-            Some(span) => UnicastState::Observed(Box::new((call, span))),
+            Some(span) => UnicastState::Observed(Box::new((call, *span))),
         };
         let node = spec.node();
         let counts = node.as_ref().map(|node| Arc::clone(&node.background.counts));
@@ -138,7 +142,7 @@ struct Begun {
     needs_task: bool,
 }
 
-/// Routes the cast, and takes its credits.
+/// Routes the cast, and takes its credits. The waits are boxed, which keeps this future small.
 async fn begin(
     spec: &mut CallSpec<'_>,
     payload: &mut dyn CallPayload,
@@ -149,63 +153,66 @@ async fn begin(
     precheck.inspect_err(|error| spec.record_failure(error))?;
     let (service, method) = spec.method.names();
     via::restart_for_cast(&mut start.headers, service, method);
-
     let terms = terms(spec, &start);
-    let wait = CreditWait::new(spec, start.started, terms.timeout());
-    let share = take_share(spec, &wait, max_in_flight).await?;
-    if share.is_some() {
-        // The search for a provider has a whole timeout after that wait.
-        start.time_budget = CallStart::now(spec).0.time_budget;
+    let mut now = start.started;
+
+    let mut share = None;
+    if let Some(window) = share_window(spec, max_in_flight) {
+        let is_head = false;
+        share = window.take(is_head, now).ok();
+        if share.is_none() {
+            let wait = CreditWait::new(spec, start.started, terms.timeout());
+            let credit = async move { wait.bound(&window, window.acquire()).await }.boxed().await;
+            share = Some(credit.inspect_err(|error| spec.record_failure(error))?);
+
+            // The search for a provider has a whole timeout after that wait.
+            CallStart { started: now, time_budget: start.time_budget, .. } = CallStart::now(spec).0;
+        }
     }
 
-    let mut plan = CallPlan::new(spec, start, spec.types_key(payload));
-    plan.metadata = None;
-    let (node, is_local) = match CallDispatch::choose(spec) {
-        CallDispatch::Cluster { local_node, local } => {
-            plan.local = local;
-            (local_node, false)
-        }
-        CallDispatch::Local { local_node: Some(local_node), served, .. } => {
-            plan.local = Some(served.into_arc());
-            (local_node, true)
-        }
-        CallDispatch::Local { local_node: None, served, .. } => {
-            plan.headers.set_field(&terms);
-            plan.send_as_cast();
-            let start = LocalStart::New(None);
-            let driver = CallDriver::local(plan, served.into_arc(), None, start, payload);
-            let call = UnicastState::Driven(driver);
-            // The calls to an actor keep their order only through their first poll.
-            let needs_task = current_service().is_some() && !spec.policy().is_pinned();
-            return Ok(Begun { call, credits: [None, None], needs_task });
-        }
+    let (mut driver, is_local) = new_driver(spec, start, terms, payload);
+    let Some(node) = spec.client_state.backend.node() else {
+        // The calls to an actor keep their order only through their first poll.
+        let needs_task = current_service().is_some() && !spec.policy().is_pinned();
+        return Ok(Begun { call: UnicastState::Driven(driver), credits: [None, None], needs_task });
     };
 
     // Handlers that cast to each other would otherwise nest their first polls on one stack.
-    let needs_task = plan.local.is_some() && current_service().is_some();
-    let mut driver = CallDriver::new(Some(Arc::clone(node)), plan);
+    let needs_task = driver.call().local.is_some() && current_service().is_some();
     let mut credit = None;
     if is_local {
         driver.use_local(node)?;
-        credit = driver.take_credit(node, terms, None).ok();
+        credit = driver.take_credit(node, terms, None, now).ok();
     }
 
     // Routing finds only members, so a hidden node or a leaf waits for its own service.
     let stays_local = is_local && node.mesh.is_hidden();
     if credit.is_none() && !stays_local {
         let mut pick = spec.take_pick();
+        let has_picker = pick.is_some();
         let is_known = driver.use_known_candidates(&mut pick);
-        if !is_known.inspect_err(|error| spec.record_failure(error))? {
+        let is_known = is_known.inspect_err(|error| spec.record_failure(error))?;
+        if !is_known {
             driver = driver.search(None, pick).await?;
         }
-        credit = driver.take_credit(node, terms, None).ok();
+        if has_picker || !is_known {
+            now = Instant::now();
+        }
+        credit = driver.take_credit(node, terms, None, now).ok();
     }
-    let (mut driver, credit) = match credit {
-        Some(credit) => (driver, credit),
-        None => driver.wait_for_credit(node, terms, &wait, payload, stays_local).boxed().await?,
+    let credit = match credit {
+        Some(credit) => credit,
+        None => {
+            let wait = CreditWait::new(spec, driver.call().started, terms.timeout());
+            let credit;
+            (driver, credit) =
+                driver.wait_for_credit(node, terms, wait, payload, stays_local).boxed().await?;
+            now = Instant::now();
+            credit
+        }
     };
 
-    driver.use_credit(&credit, terms);
+    driver.use_credit(&credit, terms, now);
     if needs_task {
         driver.take_ticket();
     }
@@ -215,6 +222,29 @@ async fn begin(
         UnicastState::Driven(driver)
     };
     Ok(Begun { call, credits: [share, Some(credit)], needs_task })
+}
+
+/// Creates the driver, and says whether the cast prefers the local service. Without a node, the cast
+/// needs no credit, and its attempt is ready.
+fn new_driver(
+    spec: &CallSpec<'_>,
+    start: CallStart,
+    terms: CastTerms,
+    payload: &mut dyn CallPayload,
+) -> (Box<CallDriver>, bool) {
+    let mut call = OutgoingCall::new(spec, start, spec.types_key(payload), Delivery::Unicast);
+    let is_local;
+    (call.local, is_local) = match CallDispatch::choose(spec) {
+        CallDispatch::Cluster { local } => (local, false),
+        CallDispatch::Local { local_node: Some(_), served, .. } => (Some(served.into_arc()), true),
+        CallDispatch::Local { local_node: None, served, .. } => {
+            call.headers.set_field(&terms);
+            call.restart_as_cast(call.started);
+            let start = LocalStart::New(None);
+            return (CallDriver::local(call, served.into_arc(), start, payload), true);
+        }
+    };
+    (CallDriver::new(call), is_local)
 }
 
 /// The terms of a cast, without its window.
@@ -238,27 +268,15 @@ fn terms(spec: &CallSpec<'_>, start: &CallStart) -> CastTerms {
     }
 }
 
-/// Waits for `max_in_flight`. That precedes the provider's credit, so that the casts to a slow actor
+/// The window of `max_in_flight`. Its credit precedes the provider's, so that the casts to a slow actor
 /// do not hold the credits of its node.
-async fn take_share(
-    spec: &mut CallSpec<'_>,
-    wait: &CreditWait,
-    max_in_flight: Option<usize>,
-) -> Result<Option<Credit>, CallError> {
+fn share_window(spec: &CallSpec<'_>, max_in_flight: Option<usize>) -> Option<Arc<Window>> {
     let key = if let Policy::Pinned(key) = spec.policy() { Some(key.as_u64()) } else { None };
     let default = key.map(|_| if is_actor_waiting() { NESTED_ACTOR_SHARE } else { ACTOR_SHARE });
-    let Some((node, size)) = spec.client_state.backend.node().zip(max_in_flight.or(default)) else {
-        return Ok(None);
-    };
+    let (node, size) = spec.client_state.backend.node().zip(max_in_flight.or(default))?;
 
     let hash = StickyKey::of(&(spec.method.names().0, key, size)).as_u64();
-    let window = node.cast_windows.get(hash, None, size);
-    let is_head = false;
-    if let Ok(credit) = window.take(is_head, Instant::now()) {
-        return Ok(Some(credit));
-    }
-    let credit = wait.bound(&window, window.acquire()).boxed().await;
-    credit.map(Some).inspect_err(|error| spec.record_failure(error))
+    Some(node.cast_windows.get(hash, None, size))
 }
 
 /// A cast from its first poll to its end. Dropping it returns its credits.
@@ -327,7 +345,7 @@ impl Future for RunningCast {
 impl Detachable for RunningCast {
     fn poll_in_place(&mut self, _: &Context<'_>) -> Poll<()> {
         if let UnicastState::Driven(driver) = &mut self.call
-            && let Some(answered_at) = ready!(driver.poll_cast_in_place())
+            && let Some(answered_at) = ready!(driver.poll_cast_in_place(self.credits[1].as_ref()))
         {
             self.call = UnicastState::Finished;
             self.finish(Ok(answered_at));
@@ -337,6 +355,10 @@ impl Detachable for RunningCast {
             catch_unwind(AssertUnwindSafe(clear)).discard("the cast has succeeded");
         }
         Poll::Ready(())
+    }
+
+    fn is_parked(&self) -> bool {
+        matches!(&self.call, UnicastState::Driven(driver) if driver.is_parked)
     }
 
     fn is_finished(&self) -> bool {

@@ -12,8 +12,8 @@ use crate::call::error::attempt::{Attempt, Outcome};
 use crate::call::error::attempt_log::AttemptLog;
 use crate::call::options::picker::RepeatedPick;
 use crate::call::plan::calling_node::CallingNode;
+use crate::call::plan::outgoing::{OutgoingCall, TargetFilter};
 use crate::call::plan::roster::{CallRoster, JOIN_TIMEOUT};
-use crate::call::plan::{CallPlan, TargetFilter};
 use crate::call::reply::NodeRef;
 
 impl Candidates {
@@ -21,14 +21,14 @@ impl Candidates {
     /// members](Self::members_due_at), for up to half of the remaining time.
     pub(crate) async fn find_settled(
         local_node: &CallingNode,
-        plan: &mut CallPlan,
+        call: &mut OutgoingCall,
     ) -> Result<Self, NoCandidates> {
-        let limit = Instant::now() + plan.remaining() / 2;
+        let limit = Instant::now() + call.remaining() / 2;
         loop {
             let revision = local_node.live.revision();
-            let found = Self::find(local_node, plan).await;
+            let found = Self::find(local_node, call).await;
 
-            let due_at = Self::members_due_at(&found, local_node, plan).map(|at| at.min(limit));
+            let due_at = Self::members_due_at(&found, local_node, call).map(|at| at.min(limit));
             let Some(until) = due_at.filter(|at| *at > Instant::now()) else { return found };
             timeout_at(until, local_node.live.changed_since(revision))
                 .await
@@ -43,17 +43,17 @@ impl Candidates {
     pub(crate) fn members_due_at(
         found: &Result<Self, NoCandidates>,
         local_node: &CallingNode,
-        plan: &CallPlan,
+        call: &OutgoingCall,
     ) -> Option<Instant> {
         let found = found
             .as_ref()
             .ok()
-            .filter(|found| plan.failover_if.is_some() && found.route.is_none())?;
-        let roster = CallRoster::for_unicast(local_node, plan, &found.nodes)?;
+            .filter(|found| call.failover_if.is_some() && found.route.is_none())?;
+        let roster = CallRoster::for_unicast(local_node, call, &found.nodes)?;
 
         let CallingNode { mesh, live, .. } = local_node;
         let is_joining = mesh.view().nodes().len() > 1 && !live.has_synced(mesh);
-        let synced_at = is_joining.then(|| live.joined_at().unwrap_or(plan.started) + JOIN_TIMEOUT);
+        let synced_at = is_joining.then(|| live.joined_at().unwrap_or(call.started) + JOIN_TIMEOUT);
         roster.settles_at().max(synced_at).filter(|at| *at > Instant::now())
     }
 
@@ -63,8 +63,7 @@ impl Candidates {
     pub(crate) fn have_others_declined(
         &self,
         last: &NodeRef,
-        local_node: Option<&CallingNode>,
-        plan: &CallPlan,
+        call: &OutgoingCall,
         repick: Option<&RepeatedPick>,
         log: &AttemptLog,
     ) -> bool {
@@ -76,7 +75,7 @@ impl Candidates {
         };
 
         // A member that is not among the candidates has not declined.
-        let has_untried = match &plan.targets {
+        let has_untried = match &call.targets {
             // Some names of the replica set have a candidate, but not all.
             TargetFilter::Among(set) => (1..set.names.len()).contains(&self.nodes.len()),
             _ => repick.is_some_and(|pick| {
@@ -86,7 +85,7 @@ impl Candidates {
             }),
         };
         let has_all_members = |local_node| {
-            CallRoster::for_unicast(local_node, plan, &self.nodes)
+            CallRoster::for_unicast(local_node, call, &self.nodes)
                 .is_none_or(|roster| roster.is_complete(local_node))
         };
 
@@ -94,7 +93,11 @@ impl Candidates {
         // proxy, its route knows.
         !has_untried
             && self.nodes.iter().all(|node| has_declined(node.id))
-            && local_node.filter(|_| self.route.is_none()).is_none_or(has_all_members)
-            && self.route.as_ref().is_none_or(|route| route.is_complete(plan))
+            && call
+                .local_node
+                .as_deref()
+                .filter(|_| self.route.is_none())
+                .is_none_or(has_all_members)
+            && self.route.as_ref().is_none_or(|route| route.is_complete(call))
     }
 }

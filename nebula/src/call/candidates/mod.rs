@@ -23,18 +23,17 @@ use futures_util::future::BoxFuture;
 use macula::directory::View;
 use tokio_util::sync::CancellationToken;
 
-use self::query::ProviderQuery;
 use crate::call::error::candidate_report::CandidateReport;
 use crate::call::plan::calling_node::{CallingNode, in_runtime};
 pub(crate) use crate::call::plan::no_candidates::NoCandidates;
-use crate::call::plan::proxy::{Proxied, ProxyCall, ProxyRoute};
-use crate::call::plan::{CallPlan, TargetFilter};
+use crate::call::plan::outgoing::{OutgoingCall, TargetFilter};
+use crate::call::plan::proxy::{ProviderQuery, Proxied, ProxyRoute};
 use crate::call::reply::NodeRef;
 use crate::contract::info::ProviderWaitLimit;
 
 /// The nodes that serve a method and match the targets of the call, sorted by name or in the order
 /// of its replica set.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Candidates {
     pub(crate) nodes: Arc<[NodeRef]>,
     /// The index of the local node among the candidates.
@@ -48,19 +47,19 @@ impl Candidates {
     /// missing, or a provider may still appear, but never past the call's deadline.
     pub(crate) async fn find(
         local_node: &CallingNode,
-        plan: &mut CallPlan,
+        call: &mut OutgoingCall,
     ) -> Result<Self, NoCandidates> {
-        if let Some(found) = Self::try_find(local_node, plan) {
+        if let Some(found) = Self::try_find(local_node, call) {
             return found;
         }
 
-        match plan.via.exclusive(local_node) {
+        match call.via.exclusive(local_node) {
             Some(proxy) => {
-                let found = proxy.find(ProxyCall { local_node, plan }).await?;
-                Ok(Self::proxied(local_node, plan, found))
+                let found = proxy.find(ProviderQuery { local_node, call }).await?;
+                Ok(Self::proxied(local_node, call, found))
             }
             // The future is large, and hardly any call needs it.
-            None => Box::pin(Self::wait_for(local_node, plan)).await,
+            None => Box::pin(Self::wait_for(local_node, call)).await,
         }
     }
 
@@ -68,14 +67,14 @@ impl Candidates {
     /// candidate was found or none is likely to appear. Returns `None` if the call must wait.
     pub(crate) fn try_find(
         local_node: &CallingNode,
-        plan: &CallPlan,
+        call: &OutgoingCall,
     ) -> Option<Result<Self, NoCandidates>> {
-        if let Err(error) = Self::check(local_node, plan) {
+        if let Err(error) = Self::check(local_node, call) {
             return Some(Err(error));
         }
-        if let Some(proxy) = plan.via.exclusive(local_node) {
-            let found = proxy.known(ProxyCall { local_node, plan }, &local_node.mesh.view())?;
-            return Some(found.map(|found| Self::proxied(local_node, plan, found)));
+        if let Some(proxy) = call.via.exclusive(local_node) {
+            let found = proxy.known(ProviderQuery { local_node, call }, &local_node.mesh.view())?;
+            return Some(found.map(|found| Self::proxied(local_node, call, found)));
         }
 
         if !local_node.mesh.has_joined() {
@@ -85,8 +84,8 @@ impl Candidates {
             if !view.is_complete() {
                 return None;
             }
-            match Self::search(local_node, plan, view) {
-                Err(why) if Self::provider_may_appear(local_node, plan, view, &why) => None,
+            match Self::search(local_node, call, view) {
+                Err(why) if Self::provider_may_appear(local_node, call, view, &why) => None,
                 found => Some(found),
             }
         })
@@ -94,14 +93,14 @@ impl Candidates {
 
     /// Rejects a call that no change of the cluster would help.
     #[inline]
-    pub(crate) fn check(local_node: &CallingNode, plan: &CallPlan) -> Result<(), NoCandidates> {
+    pub(crate) fn check(local_node: &CallingNode, call: &OutgoingCall) -> Result<(), NoCandidates> {
         let reject =
-            |why: &str| Err(NoCandidates::Final(plan.empty_report().with_fatal_error(why)));
+            |why: &str| Err(NoCandidates::Final(call.empty_report().with_fatal_error(why)));
         if local_node.has_stopped() {
             return reject("the calling node has been shut down; call through a running node");
         }
 
-        match (&plan.targets, &plan.topology) {
+        match (&call.targets, &call.topology) {
             (
                 TargetFilter::Selector(selector) | TargetFilter::PickPending(Some(selector)),
                 Some(declared),
@@ -116,33 +115,33 @@ impl Candidates {
     /// Finds the candidates among the currently known nodes, even if others may still appear.
     pub(crate) fn find_now(
         local_node: &CallingNode,
-        plan: &CallPlan,
+        call: &OutgoingCall,
     ) -> Result<Self, NoCandidates> {
-        let known = Self::try_find(local_node, plan);
-        known.unwrap_or_else(|| match plan.via.exclusive(local_node) {
-            Some(proxy) => Err(NoCandidates::Transient(proxy.report(plan))),
-            None => Self::search(local_node, plan, &local_node.mesh.view()),
+        let known = Self::try_find(local_node, call);
+        known.unwrap_or_else(|| match call.via.exclusive(local_node) {
+            Some(proxy) => Err(NoCandidates::Transient(proxy.report(call))),
+            None => Self::search(local_node, call, &local_node.mesh.view()),
         })
     }
 
     /// Searches the view once.
     fn search(
         local_node: &CallingNode,
-        plan: &CallPlan,
+        call: &OutgoingCall,
         view: &Arc<View>,
     ) -> Result<Self, NoCandidates> {
-        let nodes = ProviderQuery { local_node, plan }.eligible(view);
+        let nodes = ProviderQuery { local_node, call }.eligible(view);
         if nodes.is_empty() {
-            return Self::fallback_or_explain(local_node, plan, view);
+            return Self::fallback_or_explain(local_node, call, view);
         }
 
         // The fallback takes over if all providers are unresponsive, and one of its candidates is
         // responsive.
-        let found = Self::new(local_node, plan, nodes);
-        if plan.via.fallback(local_node, view).is_none() || !found.are_unresponsive(local_node) {
+        let found = Self::new(local_node, call, nodes);
+        if call.via.fallback(local_node, view).is_none() || !found.are_unresponsive(local_node) {
             return Ok(found);
         }
-        let fallback = Self::fallback(local_node, plan, view);
+        let fallback = Self::fallback(local_node, call, view);
         Ok(fallback.filter(|fallback| !fallback.are_unresponsive(local_node)).unwrap_or(found))
     }
 
@@ -151,55 +150,64 @@ impl Candidates {
     #[cold]
     fn fallback_or_explain(
         local_node: &CallingNode,
-        plan: &CallPlan,
+        call: &OutgoingCall,
         view: &View,
     ) -> Result<Self, NoCandidates> {
         // A node whose record has not arrived may serve the method, so a call that can wait falls
         // back only once all records are here.
-        if (local_node.mesh.is_synced(view) || plan.wait == ProviderWaitLimit::NoWait)
-            && let Some(fallback) = Self::fallback(local_node, plan, view)
+        if (local_node.mesh.is_synced(view) || call.wait == ProviderWaitLimit::NoWait)
+            && let Some(fallback) = Self::fallback(local_node, call, view)
         {
             return Ok(fallback);
         }
 
-        let query = ProviderQuery { local_node, plan };
+        let query = ProviderQuery { local_node, call };
         Err(match query.find(view).other_signature {
-            Some((node, theirs)) if !matches!(plan.targets, TargetFilter::PickPending(_)) => {
+            Some((node, theirs)) if !matches!(call.targets, TargetFilter::PickPending(_)) => {
                 NoCandidates::Incompatible(node, theirs)
             }
-            _ => NoCandidates::Transient(add_join_attempts(local_node, plan, query.report(view))),
+            _ => NoCandidates::Transient(add_join_attempts(local_node, call, query.report(view))),
         })
     }
 
-    pub(crate) fn new(local_node: &CallingNode, plan: &CallPlan, nodes: Arc<[NodeRef]>) -> Self {
+    pub(crate) fn new(
+        local_node: &CallingNode,
+        call: &OutgoingCall,
+        nodes: Arc<[NodeRef]>,
+    ) -> Self {
         let position = |_| nodes.iter().position(|node| node.id == local_node.id());
-        Self { local_index: plan.local.as_ref().and_then(position), nodes, route: None }
+        Self { local_index: call.local.as_ref().and_then(position), nodes, route: None }
     }
 
-    pub(crate) fn proxied(local_node: &CallingNode, plan: &CallPlan, found: Proxied) -> Self {
-        Self { route: Some(found.route), ..Self::new(local_node, plan, found.nodes) }
+    pub(crate) fn proxied(local_node: &CallingNode, call: &OutgoingCall, found: Proxied) -> Self {
+        Self { route: Some(found.route), ..Self::new(local_node, call, found.nodes) }
     }
 
     /// Asks the call's exclusive proxy, bypassing its cache.
     pub(crate) fn ask_again(
+        &self,
         local_node: &Arc<CallingNode>,
-        plan: &CallPlan,
+        call: &OutgoingCall,
     ) -> BoxFuture<'static, Result<Self, NoCandidates>> {
-        plan.via.route.as_ref().inspect(|route| route.invalidate());
+        self.route.as_ref().inspect(|route| route.invalidate());
 
         let node = Arc::clone(local_node);
-        let mut plan = plan.clone();
+        let mut call = call.clone();
         Box::pin(in_runtime(Some(Arc::clone(local_node)), async move {
-            Self::find(&node, &mut plan).await
+            Self::find(&node, &mut call).await
         }))
     }
 
     /// The candidates that the call's fallback proxy already knows, if any. A fallback, such as a
     /// bridge, takes a call for which this cluster has no usable provider.
-    pub(crate) fn fallback(local_node: &CallingNode, plan: &CallPlan, view: &View) -> Option<Self> {
-        let proxy = plan.via.fallback(local_node, view)?;
-        let found = proxy.known(ProxyCall { local_node, plan }, view)?.ok()?;
-        Some(Self::proxied(local_node, plan, found))
+    pub(crate) fn fallback(
+        local_node: &CallingNode,
+        call: &OutgoingCall,
+        view: &View,
+    ) -> Option<Self> {
+        let proxy = call.via.fallback(local_node, view)?;
+        let found = proxy.known(ProviderQuery { local_node, call }, view)?.ok()?;
+        Some(Self::proxied(local_node, call, found))
     }
 
     pub(crate) fn are_unresponsive(&self, local_node: &CallingNode) -> bool {
@@ -219,13 +227,13 @@ pub(crate) async fn cancelled(token: Option<&CancellationToken>) {
 /// nodes. Also notes that this node has found no peer, if other nodes may serve the service.
 pub(crate) fn add_join_attempts(
     local_node: &CallingNode,
-    plan: &CallPlan,
+    call: &OutgoingCall,
     mut report: CandidateReport,
 ) -> CandidateReport {
     let mesh = &local_node.mesh;
     let joining = mesh.joining().borrow().clone();
     // `met` may lag behind the view, so also check that the report lists no node but this one.
-    let has_no_peers = plan.method.is_global() && !joining.met && report.nodes().len() < 2;
+    let has_no_peers = call.method.is_global() && !joining.met && report.nodes().len() < 2;
     if has_no_peers {
         let others = mesh.other_local_realms();
         if !others.is_empty() || !joining.tried.is_empty() {

@@ -1,7 +1,7 @@
 //! Lets the application's closure pick among the candidates, with their last known load and health.
 //!
 //! The closure of `Call::pick` runs once. That of `pick_with_failover`, a `RepeatedPick`, runs
-//! again on failover, and the driver keeps it in `repick` in between. The plan's `targets` are
+//! again on failover, and the driver keeps it in `repick` in between. The call's `targets` are
 //! `PickPending` until the closure has run, and `Picked` afterwards.
 //!
 //! A node is *within its share* unless a traffic split (`Call::share`) keeps this call from it.
@@ -16,8 +16,8 @@ use super::{Candidates, NoCandidates};
 use crate::call::error::candidate_report::CandidateReport;
 use crate::call::options::picker::{NodePicker, RepeatedPick};
 use crate::call::plan::calling_node::CallingNode;
+use crate::call::plan::outgoing::{OutgoingCall, TargetFilter};
 use crate::call::plan::roster::CallRoster;
-use crate::call::plan::{CallPlan, TargetFilter};
 use crate::call::reply::NodeRef;
 use crate::call::routing::candidate::{Candidate, Health};
 use crate::cluster::live::{node_facts, remote_load};
@@ -25,10 +25,10 @@ use crate::cluster::{NodeInfo, Nodes};
 
 impl RepeatedPick {
     /// Returns the closure for a new round over all providers.
-    pub(crate) fn restart(mut self: Box<Self>, plan: &mut CallPlan) -> NodePicker<'static> {
+    pub(crate) fn restart(mut self: Box<Self>, call: &mut OutgoingCall) -> NodePicker<'static> {
         self.tried.clear();
         self.unused.clear();
-        plan.targets = TargetFilter::PickPending(self.selector.clone());
+        call.targets = TargetFilter::PickPending(self.selector.clone());
         NodePicker::Repeated(self)
     }
 
@@ -96,10 +96,10 @@ impl Candidates {
     pub(crate) fn pick_targets(
         self,
         local_node: &CallingNode,
-        plan: &mut CallPlan,
+        call: &mut OutgoingCall,
         pick: NodePicker<'_>,
     ) -> Result<Self, NoCandidates> {
-        self.pick_with(local_node, plan, |choices| {
+        self.pick_with(local_node, call, |choices| {
             let nodes = Nodes::new(choices.into_iter().map(|choice| choice.info).collect());
             match pick {
                 NodePicker::Once(choose) => choose(nodes),
@@ -112,13 +112,12 @@ impl Candidates {
     #[inline]
     pub(crate) fn pick(
         found: Result<Self, NoCandidates>,
-        local_node: &CallingNode,
-        plan: &mut CallPlan,
+        call: &mut OutgoingCall,
         pick: Option<NodePicker<'_>>,
         repick: &mut Option<Box<RepeatedPick>>,
     ) -> Result<Self, NoCandidates> {
-        match pick {
-            Some(pick) => found?.run_picker(local_node, plan, pick, repick),
+        match pick.and_then(|pick| Some((pick, call.local_node.clone()?))) {
+            Some((pick, local_node)) => found?.run_picker(&local_node, call, pick, repick),
             None => found,
         }
     }
@@ -126,19 +125,19 @@ impl Candidates {
     fn run_picker(
         self,
         local_node: &CallingNode,
-        plan: &mut CallPlan,
+        call: &mut OutgoingCall,
         pick: NodePicker<'_>,
         repick: &mut Option<Box<RepeatedPick>>,
     ) -> Result<Self, NoCandidates> {
-        // A repeated pick needs these later, but `pick_with` overwrites the plan's targets, and
+        // A repeated pick needs these later, but `pick_with` overwrites the call's targets, and
         // leaves only the picked node as a candidate.
-        let selector = plan.targets.selector().cloned();
-        let has_missing = plan.failover_if.is_some()
+        let selector = call.targets.selector().cloned();
+        let has_missing = call.failover_if.is_some()
             && self.route.is_none()
-            && CallRoster::for_unicast(local_node, plan, &self.nodes)
+            && CallRoster::for_unicast(local_node, call, &self.nodes)
                 .is_some_and(|roster| !roster.is_complete(local_node));
 
-        self.pick_with(local_node, plan, |choices| match pick {
+        self.pick_with(local_node, call, |choices| match pick {
             NodePicker::Once(choose) => choose(one_shot_snapshot(choices)),
             NodePicker::Repeated(mut pick) => {
                 let chosen = pick.pick(choices);
@@ -150,25 +149,25 @@ impl Candidates {
         })
     }
 
-    /// Runs the closure in `repick` again. Returns `None`, and leaves the plan's targets as they
+    /// Runs the closure in `repick` again. Returns `None`, and leaves the call's targets as they
     /// were, if there is no such closure or it picks no node.
     pub(crate) fn pick_again(
-        local_node: &CallingNode,
-        plan: &mut CallPlan,
+        call: &mut OutgoingCall,
         repick: &mut Option<Box<RepeatedPick>>,
         unused: UnusedPicks,
     ) -> Option<Self> {
         let mut pick = repick.take()?;
+        let local_node = &call.local_node.clone()?;
         if unused == UnusedPicks::Offer || !pick.has_untried {
             let unused = std::mem::take(&mut pick.unused);
             pick.tried.retain(|node| !unused.contains(node));
         }
 
         let pending = TargetFilter::PickPending(pick.selector.clone());
-        let picked = std::mem::replace(&mut plan.targets, pending);
-        let next = match Self::find_now(local_node, plan) {
+        let picked = std::mem::replace(&mut call.targets, pending);
+        let next = match Self::find_now(local_node, call) {
             Ok(found) => {
-                found.run_picker(local_node, plan, NodePicker::Repeated(pick), repick).ok()
+                found.run_picker(local_node, call, NodePicker::Repeated(pick), repick).ok()
             }
             Err(_) => {
                 *repick = Some(pick);
@@ -176,20 +175,20 @@ impl Candidates {
             }
         };
         if next.is_none() {
-            plan.targets = picked;
+            call.targets = picked;
         }
         next
     }
 
-    /// Narrows the candidates and the plan's targets to the nodes that `choose` returns. Fails if
+    /// Narrows the candidates and the call's targets to the nodes that `choose` returns. Fails if
     /// it returns no candidate, or panics.
     fn pick_with(
         self,
         local_node: &CallingNode,
-        plan: &mut CallPlan,
+        call: &mut OutgoingCall,
         choose: impl FnOnce(Vec<PickCandidate>) -> Vec<NodeInfo>,
     ) -> Result<Self, NoCandidates> {
-        let choices = self.choices(local_node, plan);
+        let choices = self.choices(local_node, call);
         let (chosen, reason) = match catch_unwind(AssertUnwindSafe(|| choose(choices))) {
             Ok(chosen) => (chosen, "was not picked".to_owned()),
             Err(panic) => {
@@ -204,17 +203,17 @@ impl Candidates {
             self.nodes.iter().map(|node| (node.id, Some(node))).collect();
         let chosen = chosen.iter().filter_map(|info| unpicked.get_mut(&info.id())?.take().cloned());
         let chosen: Vec<_> = chosen.collect();
-        plan.targets = TargetFilter::Picked(chosen.iter().map(|node| node.id).collect());
+        call.targets = TargetFilter::Picked(chosen.iter().map(|node| node.id).collect());
 
         if chosen.is_empty() {
             let why = |why: CandidateReport, node: &NodeRef| why.node(&node.name, &reason);
-            return Err(NoCandidates::Final(self.nodes.iter().fold(plan.empty_report(), why)));
+            return Err(NoCandidates::Final(self.nodes.iter().fold(call.empty_report(), why)));
         }
-        Ok(Self::new(local_node, plan, chosen.into()))
+        Ok(Self::new(local_node, call, chosen.into()))
     }
 
     /// Returns the candidates with their health, and a load that includes this node's calls.
-    fn choices(&self, local_node: &CallingNode, plan: &CallPlan) -> Vec<PickCandidate> {
+    fn choices(&self, local_node: &CallingNode, call: &OutgoingCall) -> Vec<PickCandidate> {
         let mesh = &local_node.mesh;
         let snapshot = local_node.live.nodes();
         let view = mesh.view();
@@ -228,17 +227,17 @@ impl Candidates {
             .map(|(index, info)| (info.clone(), Candidate::new(index, info.id())))
             .unzip();
 
-        if let Some(rules) = &plan.routing {
+        if let Some(rules) = &call.routing {
             candidates.iter_mut().for_each(|candidate| rules.apply(local_node, candidate));
         }
 
         // The snapshot's load may be seconds old, so add what this node knows now. The same pass
         // marks the unresponsive nodes.
-        if let Some(router) = plan.router().filter(|router| router.is_adaptive) {
+        if let Some(router) = call.router().filter(|router| router.is_adaptive) {
             let now = Instant::now();
             let with_load = |(info, candidate): (NodeInfo, &mut Candidate)| {
                 let load = if info.is_self() {
-                    plan.local.as_ref().map_or(0, |served| served.load()).max(mesh.serving())
+                    call.local.as_ref().map_or(0, |served| served.load()).max(mesh.serving())
                 } else {
                     let peer = mesh.peer(&info.id());
                     candidate.is_unreachable = peer.suspect;

@@ -10,8 +10,8 @@ use tokio::time::Instant;
 
 use super::Candidates;
 use crate::call::plan::calling_node::CallingNode;
+use crate::call::plan::outgoing::{OutgoingCall, TargetFilter};
 use crate::call::plan::routing::CallRouting;
-use crate::call::plan::{CallPlan, TargetFilter};
 use crate::call::providers::peers;
 use crate::call::routing::candidate::{Candidate, Providers};
 use crate::call::routing::race::InFlight;
@@ -26,7 +26,7 @@ const RELAYED_PENALTY: Duration = Duration::from_secs(10);
 
 pub(crate) struct CallProviders<'a> {
     local_node: &'a CallingNode,
-    plan: &'a CallPlan,
+    call: &'a OutgoingCall,
     candidates: &'a Candidates,
     router: &'a Router,
 }
@@ -35,27 +35,18 @@ impl Candidates {
     /// Whether these candidates [improve on](InFlight::has_new_rival) the `known` ones of a call.
     pub(crate) fn has_new_rival(
         &self,
-        local_node: &CallingNode,
-        plan: &CallPlan,
+        call: &OutgoingCall,
         known: &Self,
         in_flight: InFlight,
     ) -> bool {
-        let mut plan = plan.clone();
-        plan.via.route.clone_from(&self.route);
-
         let is_known = |id| known.nodes.iter().any(|node| node.id == id);
-        self.providers(Some(local_node), &plan)
-            .is_some_and(|providers| in_flight.has_new_rival(&providers, is_known))
+        self.providers(call).is_some_and(|providers| in_flight.has_new_rival(&providers, is_known))
     }
 
     /// `None` only for a client without a node.
-    pub(crate) fn providers<'a>(
-        &'a self,
-        local_node: Option<&'a CallingNode>,
-        plan: &'a CallPlan,
-    ) -> Option<CallProviders<'a>> {
-        let local_node = local_node?;
-        Some(CallProviders { local_node, plan, candidates: self, router: plan.router()? })
+    pub(crate) fn providers<'a>(&'a self, call: &'a OutgoingCall) -> Option<CallProviders<'a>> {
+        let local_node = call.local_node.as_deref()?;
+        Some(CallProviders { local_node, call, candidates: self, router: call.router()? })
     }
 }
 
@@ -63,15 +54,19 @@ impl CallProviders<'_> {
     /// The call's routing rules, such as `prefer` and `share`. `None` if it has none, goes through
     /// a proxy, or is pinned.
     fn rules(&self) -> Option<&CallRouting> {
-        let rules = self.plan.routing.as_deref().filter(|_| !self.plan.via.is_exclusive())?;
-        (self.candidates.route.is_none() && !self.plan.policy.is_pinned()).then_some(rules)
+        let rules = self.call.routing.as_deref().filter(|_| !self.call.via.is_exclusive())?;
+        (self.candidates.route.is_none() && !self.call.policy.is_pinned()).then_some(rules)
+    }
+
+    fn preferences(&self) -> Option<&[u8]> {
+        self.candidates.route.as_ref()?.preferences()
     }
 
     /// Describes the local instance, whose load is read directly instead of from a report.
     fn describe_local(&self, index: usize) -> Candidate {
-        let Self { local_node, plan, router, .. } = self;
+        let Self { local_node, call, router, .. } = self;
         let local =
-            plan.local.as_ref().and_then(|served| Some((served, plan.method.index_in(served)?)));
+            call.local.as_ref().and_then(|served| Some((served, call.method.index_in(served)?)));
         let (load, is_congested) = match local {
             Some((served, method_index)) if router.is_adaptive => served.method_load(method_index),
             // Otherwise use the load of the whole node, as the remote candidates then do.
@@ -92,16 +87,22 @@ impl Providers for CallProviders<'_> {
     }
 
     fn policy(&self) -> Policy {
-        let Self { local_node, plan, .. } = self;
-        let pins_by_shard = || plan.via.route.as_ref().is_some_and(|route| route.pins_by_shard());
-        match (plan.policy, self.candidates.nodes.first()) {
+        let Self { local_node, call, .. } = self;
+        let route = self.candidates.route.as_ref();
+        let pins_by_shard = || route.is_some_and(|route| route.pins_by_shard());
+        match (call.policy, self.candidates.nodes.first()) {
             (Policy::Pinned(key), _) if pins_by_shard() => Policy::Pinned(key.of_part()),
             (Policy::Pinned(key), Some(first)) => {
                 let mesh = &local_node.mesh;
-                Policy::Pinned(peers::placement_key(mesh, &first.id, plan.wire_id(), key))
+                Policy::Pinned(peers::placement_key(
+                    mesh,
+                    &first.id,
+                    call.wire_id(&first.id, route),
+                    key,
+                ))
             }
             // Round robin without a counter keeps the order of the candidates.
-            _ if plan.uses_replica_order => Policy::RoundRobin,
+            _ if call.uses_replica_order => Policy::RoundRobin,
             (policy, _) => self.rules().map_or(policy, |rules| rules.policy(policy)),
         }
     }
@@ -122,7 +123,7 @@ impl Providers for CallProviders<'_> {
         let mesh = &self.local_node.mesh;
         let mut candidate = if self.local() == Some(index) {
             self.describe_local(index)
-        } else if let Some(route) = &self.plan.via.route
+        } else if let Some(route) = &self.candidates.route
             && let Some(provider) = route.provider(&self.id(index))
         {
             Candidate {
@@ -137,22 +138,24 @@ impl Providers for CallProviders<'_> {
             peers::describe(mesh, index, self.id(index))
         };
 
-        if self.plan.policy == Policy::Closest && path_to(mesh, &candidate.node) == Path::Relayed {
+        if self.call.policy == Policy::Closest && path_to(mesh, &candidate.node) == Path::Relayed {
             candidate.round_trip =
                 candidate.round_trip.map(|round_trip| round_trip + RELAYED_PENALTY);
         }
         if let Some(rules) = self.rules() {
             rules.apply(self.local_node, &mut candidate);
+        } else if let Some(preferences) = self.preferences() {
+            candidate.preference = preferences[index];
         }
         candidate
     }
 
     fn has_rules(&self) -> bool {
-        self.rules().is_some()
+        self.rules().is_some() || self.preferences().is_some()
     }
 
     fn is_proxied(&self) -> bool {
-        self.plan.via.is_exclusive()
+        self.call.via.is_exclusive()
     }
 
     fn serving_since(&self, index: usize) -> Option<Instant> {
@@ -170,10 +173,10 @@ impl Providers for CallProviders<'_> {
 
     /// A call that has no choice advances no counter.
     fn round_robin_key(&self) -> Option<RoundRobinKey> {
-        let method = self.plan.method.wire_id();
-        match &self.plan.targets {
-            _ if self.plan.policy != Policy::RoundRobin || self.count() < 2 => None,
-            _ if self.plan.uses_replica_order => None,
+        let method = self.call.method.wire_id();
+        match &self.call.targets {
+            _ if self.call.policy != Policy::RoundRobin || self.count() < 2 => None,
+            _ if self.call.uses_replica_order => None,
             TargetFilter::AnyNode | TargetFilter::Among(_) => {
                 Some(RoundRobinKey::for_method(method))
             }

@@ -19,9 +19,9 @@ use macula::identity::NodeId;
 
 use super::names::{newest, with_name};
 use crate::call::error::candidate_report::{CandidateReport, abridged};
-use crate::call::plan::calling_node::CallingNode;
-use crate::call::plan::proxy::ProxyCall;
-use crate::call::plan::{CallPlan, TargetFilter, served_keys};
+use crate::call::plan::outgoing::TargetFilter;
+use crate::call::plan::outgoing::served_keys;
+use crate::call::plan::proxy::ProviderQuery;
 use crate::call::providers::provider_cache::{ProviderKey, ProviderList};
 use crate::call::reply::NodeRef;
 use crate::cluster::{VersionRequirement, short_name};
@@ -31,14 +31,6 @@ use crate::serve::served::ServedService;
 
 /// The maximum number of services listed in a description.
 const MAX_NAMES_IN_MESSAGE: usize = 4;
-
-/// Finds the nodes to which a call may be sent.
-#[derive(Clone, Copy)]
-pub(crate) struct ProviderQuery<'a> {
-    /// The state of this node.
-    pub(crate) local_node: &'a CallingNode,
-    pub(crate) plan: &'a CallPlan,
-}
 
 /// The result of a query.
 #[derive(Debug)]
@@ -91,24 +83,24 @@ impl TargetFilter {
 impl ProviderQuery<'_> {
     /// Returns the eligible nodes.
     pub(crate) fn find(&self, view: &View) -> FoundProviders {
-        self.find_among(&self.plan.targets, view)
+        self.find_among(&self.call.targets, view)
     }
 
     /// Returns the nodes to call, usually from the node's `ProviderCache`. For a replica set,
     /// returns the newest node of each name, in the order of the set.
     #[inline]
     pub(super) fn eligible(&self, view: &View) -> Arc<[NodeRef]> {
-        let Self { local_node, plan } = self;
+        let Self { local_node, call } = self;
         let key = ProviderKey {
-            method: plan.method.wire_id(),
-            signature: plan.key,
-            accepts_shorter: plan.knows_shorter_keys(),
-            includes_local: plan.accepting_local().is_some(),
+            method: call.method.wire_id(),
+            signature: call.key,
+            accepts_shorter: call.knows_shorter_keys(),
+            includes_local: call.accepting_local().is_some(),
         };
 
         // The cache holds all providers of the method, which `choose` narrows to the targets.
         let find_all = || self.find_among(&TargetFilter::AnyNode, view).nodes;
-        let choose = |list: &ProviderList| match (&plan.targets, plan.targets.selector()) {
+        let choose = |list: &ProviderList| match (&call.targets, call.targets.selector()) {
             (_, Some(selector)) => list.matching(selector, view),
             (TargetFilter::Node(id), _) => list.with_id(id),
             _ => Arc::clone(&list.nodes),
@@ -117,18 +109,18 @@ impl ProviderQuery<'_> {
         // `choose` applies neither a version requirement nor a pick. The cache also returns `None`
         // if the view lists no provider.
         let is_cacheable =
-            plan.version.is_none() && !matches!(plan.targets, TargetFilter::Picked(_));
+            call.version.is_none() && !matches!(call.targets, TargetFilter::Picked(_));
         let cached = is_cacheable.then(|| local_node.providers.with(view, key, find_all, choose));
         let nodes = cached.flatten().unwrap_or_else(|| self.find(view).nodes.into());
 
-        let TargetFilter::Among(replicas) = &plan.targets else { return nodes };
+        let TargetFilter::Among(replicas) = &call.targets else { return nodes };
         let newest_with_name = |name: &Arc<str>| newest(&local_node.mesh, with_name(&nodes, name));
         replicas.names.iter().filter_map(newest_with_name).cloned().collect()
     }
 
     /// Searches the view, without the cache, for the eligible nodes that match `targets`.
     fn find_among(&self, targets: &TargetFilter, view: &View) -> FoundProviders {
-        let Self { local_node, plan } = self;
+        let Self { local_node, call } = self;
         let mut other_signature = None;
         let mut eligible = Vec::new();
         let matching = |id: &NodeId| {
@@ -137,30 +129,30 @@ impl ProviderQuery<'_> {
             is_match.then(|| (record.name.clone(), *id))
         };
 
-        if plan.accepting_local().is_some() {
+        if call.accepting_local().is_some() {
             eligible.extend(matching(&local_node.id()));
         }
         // Nodes do not advertise the diagnostics service, so the view lists no providers of it.
-        if plan.method.names().0 == DIAGNOSTICS_SERVICE {
+        if call.method.names().0 == DIAGNOSTICS_SERVICE {
             let others = view.nodes().iter().filter(|node| node.id != local_node.id());
             eligible.extend(others.filter_map(|node| matching(&node.id)));
         }
 
-        for provider in view.providers(plan.method.wire_id()) {
+        for provider in view.providers(call.method.wire_id()) {
             // The local node was handled above, and a node that only forwards the method is reached
             // through its proxy.
             let mut proxies = local_node.proxies.iter();
             if provider.node == local_node.id()
-                || proxies.any(|proxy| proxy.forwards(view, provider, plan.method.wire_id()))
+                || proxies.any(|proxy| proxy.forwards(view, provider, call.method.wire_id()))
             {
                 continue;
             }
             let Some(target) = matching(&provider.node) else { continue };
             // The access policy must allow the node to serve this service.
-            if !view.permits(&provider.node, |service| service == plan.method.names().0) {
+            if !view.permits(&provider.node, |service| service == call.method.names().0) {
                 continue;
             }
-            if plan.accepts_signature(provider.key) {
+            if call.accepts_signature(provider.key) {
                 eligible.push(target);
             } else {
                 other_signature = Some((target, SignatureKey::from_bytes(provider.key)));
@@ -178,7 +170,7 @@ impl ProviderQuery<'_> {
     /// Lists each known node as eligible, or with the reason for its exclusion. Eligible nodes come
     /// first, and both groups are sorted by name.
     pub(crate) fn report(&self, view: &View) -> CandidateReport {
-        let mut report = self.plan.empty_report();
+        let mut report = self.call.empty_report();
         for (name, reason) in self.reasons(view) {
             report = match reason {
                 Some(reason) => report.node(&name, &reason),
@@ -186,7 +178,7 @@ impl ProviderQuery<'_> {
             };
         }
 
-        let (service, _) = self.plan.method.names();
+        let (service, _) = self.call.method.names();
         let records = view.nodes().iter().filter_map(|node| node.record.as_deref());
         for record in records.filter(|record| offers(record, service)) {
             report = report.provider(&record.name);
@@ -201,9 +193,9 @@ impl ProviderQuery<'_> {
     /// The name of each node in the view, with the reason if the call would not go there.
     fn reasons(&self, view: &View) -> Vec<(String, Option<String>)> {
         let contract = self.contract_to_suggest(view);
-        let call = ProxyCall { local_node: self.local_node, plan: self.plan };
+        let query = ProviderQuery { local_node: self.local_node, call: self.call };
         let as_proxy = |record: &NodeRecord| {
-            self.local_node.proxies.iter().find_map(|proxy| proxy.describe(call, view, record))
+            self.local_node.proxies.iter().find_map(|proxy| proxy.describe(query, view, record))
         };
         let reason = |node_view: &NodeView| match &node_view.record {
             None => (node_view.id.short(), Some("has not announced its services yet".to_owned())),
@@ -224,9 +216,9 @@ impl ProviderQuery<'_> {
 
     /// The nodes that the call names, and that are not in the view.
     fn absent_targets(&self, view: &View) -> Vec<String> {
-        let absent = self.plan.targets.node_ids().iter().filter(|id| view.node(id).is_none());
+        let absent = self.call.targets.node_ids().iter().filter(|id| view.node(id).is_none());
         let mut absent = Vec::from_iter(absent.map(NodeId::short));
-        if let TargetFilter::Among(replicas) = &self.plan.targets {
+        if let TargetFilter::Among(replicas) = &self.call.targets {
             let live = view.nodes().iter().filter_map(|node| Some(&*node.record.as_ref()?.name));
             let live = BTreeSet::from_iter(live);
             let names = replicas.names.iter().map(|name| &**name);
@@ -244,14 +236,14 @@ impl ProviderQuery<'_> {
         node_view: &NodeView,
         record: &NodeRecord,
     ) -> Option<String> {
-        let Self { local_node, plan } = self;
-        let service = plan.method.names().0;
+        let Self { local_node, call } = self;
+        let service = call.method.names().0;
         let is_local = node_view.id == local_node.id();
 
-        if let Some(clause) = plan.targets.exclusion_reason(record) {
+        if let Some(clause) = call.targets.exclusion_reason(record) {
             return Some(clause);
         }
-        if is_local && plan.accepting_local().is_some() {
+        if is_local && call.accepting_local().is_some() {
             return self.version_mismatch(record);
         }
         if record.status != NodeStatus::Serving {
@@ -260,15 +252,15 @@ impl ProviderQuery<'_> {
 
         if is_local {
             let has_other_contract =
-                plan.method.client().is_some() && local_node.slots.served(service).is_some();
-            return Some(match &plan.local {
+                call.method.client().is_some() && local_node.slots.served(service).is_some();
+            return Some(match &call.local {
                 Some(_) => "is not accepting calls".into(),
                 None if has_other_contract => "serves a different contract with this name".into(),
                 None => self.describe_local(contract),
             });
         }
 
-        if !plan.method.is_global() {
+        if !call.method.is_global() {
             return Some(format!(
                 "is a remote node, and `{service}` is not `#[service(global)]`, so it accepts \
                  only local calls"
@@ -278,7 +270,7 @@ impl ProviderQuery<'_> {
             return Some(format!("is ignored: {denial}"));
         }
 
-        let mut signatures = served_keys(view, plan.method.wire_id(), &node_view.id).peekable();
+        let mut signatures = served_keys(view, call.method.wire_id(), &node_view.id).peekable();
         // If the node does not advertise the method at all, find the most specific explanation.
         if signatures.peek().is_none() {
             let info = local_node.live.nodes().get(node_view.id);
@@ -289,18 +281,18 @@ impl ProviderQuery<'_> {
             // A record's standings also cover services that the node has but does not advertise.
             let standing = record.standing(standing::service_hash(service));
             if standing.is_some_and(|standing| standing.state != Advertising::Advertised)
-                && !local_node.live.has_served(&record.name, plan.method.wire_id())
+                && !local_node.live.has_served(&record.name, call.method.wire_id())
             {
                 return Some("has the service, but is not accepting calls to it now".into());
             }
 
-            let fallback = plan.via.fallback(local_node, view);
+            let fallback = call.via.fallback(local_node, view);
             return fallback
                 .and_then(|proxy| proxy.missing_service(record, service))
                 .or_else(|| Some(self.describe_remote(contract, record)));
         }
 
-        signature_mismatch(|key| plan.accepts_signature(key), signatures)
+        signature_mismatch(|key| call.accepts_signature(key), signatures)
             .or_else(|| self.version_mismatch(record))
     }
 
@@ -308,8 +300,8 @@ impl ProviderQuery<'_> {
     /// name, as a hint that the caller may have used the wrong name. `None` if the caller has no
     /// contract, as in a call by name, or if some node has the service, so the name is correct.
     fn contract_to_suggest(&self, view: &View) -> Option<&'static ServiceInfo> {
-        let (service, _) = self.plan.method.names();
-        let contract = self.plan.method.client()?;
+        let (service, _) = self.call.method.names();
+        let contract = self.call.method.client()?;
         let mut records = view.nodes().iter().filter_map(|node_view| node_view.record.as_ref());
         let is_known = self.local_node.slots.served(service).is_some()
             || records.any(|record| offers(record, service));
@@ -330,7 +322,7 @@ impl ProviderQuery<'_> {
 
     /// Describes what the node in `record` serves instead of the method.
     fn describe_remote(&self, contract: Option<&ServiceInfo>, record: &NodeRecord) -> String {
-        if self.local_node.live.has_served(&record.name, self.plan.method.wire_id()) {
+        if self.local_node.live.has_served(&record.name, self.call.method.wire_id()) {
             return "served it earlier, but is not accepting calls to it now".to_owned();
         }
 
@@ -345,20 +337,20 @@ impl ProviderQuery<'_> {
     /// Whether the node serves the method in a version that the call accepts.
     fn accepts_version(&self, record: &NodeRecord) -> bool {
         let accepts = |requirement: &VersionRequirement| requirement.takes(self.version_of(record));
-        self.plan.version.as_ref().is_none_or(accepts)
+        self.call.version.as_ref().is_none_or(accepts)
     }
 
     /// Returns why the call does not accept the node's version, if it does not.
     fn version_mismatch(&self, record: &NodeRecord) -> Option<String> {
-        self.plan.version.as_ref()?.rejection_reason(self.version_of(record))
+        self.call.version.as_ref()?.rejection_reason(self.version_of(record))
     }
 
     /// Returns the version of the node's service that has the method; empty if none is announced.
     fn version_of<'r>(&'r self, record: &'r NodeRecord) -> &'r str {
         if record.node == self.local_node.id() {
-            return self.plan.local.as_deref().map_or("", ServedService::version);
+            return self.call.local.as_deref().map_or("", ServedService::version);
         }
-        let id = self.plan.method.wire_id();
+        let id = self.call.method.wire_id();
         let serves =
             |service: &&ServiceRecord| service.methods.iter().any(|method| method.id == id);
         record.services.iter().find(serves).map_or("", |service| &service.version)

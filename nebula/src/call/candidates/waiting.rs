@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep_until};
 use super::{Candidates, NoCandidates, cancelled};
 use crate::call::error::candidate_report::abridged;
 use crate::call::plan::calling_node::CallingNode;
-use crate::call::plan::{CallPlan, CastStep, TargetFilter};
+use crate::call::plan::outgoing::{CastStep, OutgoingCall, TargetFilter};
 use crate::contract::info::ProviderWaitLimit;
 
 /// Timeout for the directory records of live nodes to arrive after this node has joined the
@@ -36,39 +36,39 @@ const MAX_NAMES_IN_MESSAGE: usize = 3;
 /// are known.
 fn wait_deadline(
     local_node: &CallingNode,
-    plan: &CallPlan,
+    call: &OutgoingCall,
     view: &View,
     began: Instant,
 ) -> Instant {
     // A node that is targeted by its id was alive once, so if it is not in the view, it is gone.
-    let is_gone = || plan.targets.node_ids().iter().any(|id| view.node(id).is_none());
-    match plan.wait {
+    let is_gone = || call.targets.node_ids().iter().any(|id| view.node(id).is_none());
+    match call.wait {
         ProviderWaitLimit::NoWait => return began,
-        _ if plan.cast == Some(CastStep::Send) && is_gone() => return began,
-        ProviderWaitLimit::UntilDeadline => return plan.time_budget.deadline(),
+        _ if call.cast == Some(CastStep::Send) && is_gone() => return began,
+        ProviderWaitLimit::UntilDeadline => return call.time_budget.deadline(),
         ProviderWaitLimit::WhileLikely => {}
     }
 
     // The local service reopens once its plugin has restarted.
-    if plan.local.as_ref().is_some_and(|served| served.is_changing_plugins()) {
-        return plan.time_budget.deadline();
+    if call.local.as_ref().is_some_and(|served| served.is_changing_plugins()) {
+        return call.time_budget.deadline();
     }
 
     // Only the local node can serve a non-global service.
-    if !plan.method.is_global() || is_gone() {
+    if !call.method.is_global() || is_gone() {
         return began;
     }
 
     // If the fallback proxy has candidates that are merely unresponsive, they may return at any
     // moment.
-    let fallback = plan.via.fallback(local_node, view);
-    if fallback.is_some_and(|proxy| proxy.expects_candidates(plan, view)) {
-        return plan.time_budget.deadline();
+    let fallback = call.via.fallback(local_node, view);
+    if fallback.is_some_and(|proxy| proxy.expects_candidates(call, view)) {
+        return call.time_budget.deadline();
     }
 
     let settle_end = local_node.mesh.view_changed_at().min(began) + SETTLE_TIMEOUT;
     let startup_window_end = local_node.started + STARTUP_WINDOW;
-    if startup_window_end > began && has_missing_nodes(local_node, plan, view) {
+    if startup_window_end > began && has_missing_nodes(local_node, call, view) {
         startup_window_end.max(settle_end)
     } else {
         settle_end
@@ -76,17 +76,17 @@ fn wait_deadline(
 }
 
 /// Whether nodes are missing: all other nodes, or a node that the topology declares.
-fn has_missing_nodes(local_node: &CallingNode, plan: &CallPlan, view: &View) -> bool {
-    !local_node.mesh.joining().borrow().met || !missing_nodes(local_node, plan, view).is_empty()
+fn has_missing_nodes(local_node: &CallingNode, call: &OutgoingCall, view: &View) -> bool {
+    !local_node.mesh.joining().borrow().met || !missing_nodes(local_node, call, view).is_empty()
 }
 
 /// Returns the nodes that the topology declares, that match the call, and that are not up.
-fn missing_nodes(local_node: &CallingNode, plan: &CallPlan, view: &View) -> Vec<String> {
+fn missing_nodes(local_node: &CallingNode, call: &OutgoingCall, view: &View) -> Vec<String> {
     let records = view.nodes().iter().filter_map(|node| node.record.as_ref());
     let live: BTreeSet<_> = records.map(|record| &*record.name).collect();
 
     let declared = local_node.current_topology();
-    let names = declared.iter().flat_map(|declared| match &plan.targets {
+    let names = declared.iter().flat_map(|declared| match &call.targets {
         TargetFilter::Selector(selector) | TargetFilter::PickPending(Some(selector)) => {
             declared.topology.configured(selector)
         }
@@ -136,19 +136,19 @@ impl Candidates {
     /// Whether a call without a candidate waits for one even though all live nodes are known.
     pub(crate) fn provider_may_appear(
         local_node: &CallingNode,
-        plan: &CallPlan,
+        call: &OutgoingCall,
         view: &View,
         no_candidates: &NoCandidates,
     ) -> bool {
         let now = Instant::now();
-        no_candidates.may_change(plan.wait) && wait_deadline(local_node, plan, view, now) > now
+        no_candidates.may_change(call.wait) && wait_deadline(local_node, call, view, now) > now
     }
 
     /// Searches again after each change of the cluster or of the local services, until there is a
     /// candidate or the wait is over.
     pub(crate) async fn wait_for(
         local_node: &CallingNode,
-        plan: &mut CallPlan,
+        call: &mut OutgoingCall,
     ) -> Result<Self, NoCandidates> {
         let mut view_changes = local_node.mesh.watch_view();
         let mut service_changes = local_node.local_services_changed.clone();
@@ -158,16 +158,16 @@ impl Candidates {
         // The deadline for the records of the other nodes. It is set once this node has joined,
         // because they start to arrive only then.
         let mut settle_deadline = None;
-        let token = plan.cancellation.clone();
+        let token = call.cancellation.clone();
         let mut cancelled = pin!(cancelled(token.as_ref()));
 
         // Most calls take the first provider that appears. A pick closure may run only once, so it
         // should see all providers, and first waits a limited time for this node's own join.
         let accepts_partial_view_at = began + SETTLE_TIMEOUT;
-        let has_picker = matches!(plan.targets, TargetFilter::PickPending(_));
+        let has_picker = matches!(call.targets, TargetFilter::PickPending(_));
         let mut accepts_partial_view = !has_picker
             || local_node.live.has_synced(&local_node.mesh)
-            || plan.wait == ProviderWaitLimit::NoWait;
+            || call.wait == ProviderWaitLimit::NoWait;
 
         loop {
             // Marked before the search, so that no change during the search is missed.
@@ -176,19 +176,19 @@ impl Candidates {
             let joined = joining.borrow_and_update().joined;
             let view = local_node.mesh.view();
             let is_synced = local_node.mesh.is_synced(&view);
-            plan.local = local_node.local_service_for(&plan.method);
+            call.refresh_local();
 
             // Stays `None` if the search is postponed because the view is partial.
             let mut no_candidates = None;
             if is_synced || accepts_partial_view {
-                no_candidates = match Self::search(local_node, plan, &view) {
+                no_candidates = match Self::search(local_node, call, &view) {
                     Ok(found) => return Ok(found),
-                    Err(no_candidates) if no_candidates.may_change(plan.wait) => {
+                    Err(no_candidates) if no_candidates.may_change(call.wait) => {
                         Some(no_candidates)
                     }
                     // The node with a different signature may not be the only provider.
                     Err(no_candidates @ NoCandidates::Incompatible(..))
-                        if !is_synced && plan.wait != ProviderWaitLimit::NoWait =>
+                        if !is_synced && call.wait != ProviderWaitLimit::NoWait =>
                     {
                         Some(no_candidates)
                     }
@@ -196,11 +196,11 @@ impl Candidates {
                 };
             }
 
-            let wait_deadline = || wait_deadline(local_node, plan, &view, began);
+            let wait_deadline = || wait_deadline(local_node, call, &view, began);
             let until = match (&no_candidates, joined) {
                 (None, _) => accepts_partial_view_at,
                 // Before the join, an empty view says nothing about the providers.
-                (Some(_), false) => plan.time_budget.deadline(),
+                (Some(_), false) => call.time_budget.deadline(),
                 (Some(_), true) if is_synced => wait_deadline(),
                 // This node has joined, but some records are still missing.
                 (Some(_), true) => {
@@ -216,10 +216,10 @@ impl Candidates {
                 _ = view_changes.changed() => {}
                 Ok(()) = service_changes.changed() => {}
                 _ = joining.changed() => {}
-                () = sleep_until(until.min(plan.time_budget.deadline())) => match no_candidates {
+                () = sleep_until(until.min(call.time_budget.deadline())) => match no_candidates {
                     Some(no_candidates) => {
-                        return Self::fallback(local_node, plan, &view).ok_or_else(|| {
-                            let missing = missing_nodes(local_node, plan, &view);
+                        return Self::fallback(local_node, call, &view).ok_or_else(|| {
+                            let missing = missing_nodes(local_node, call, &view);
                             no_candidates.with_wait_details(began.elapsed(), &missing)
                         });
                     }

@@ -5,15 +5,15 @@ use futures_util::future::BoxFuture;
 
 use crate::call::builder::Call;
 use crate::call::candidates::add_join_attempts;
-use crate::call::candidates::query::ProviderQuery;
 use crate::call::error::candidate_report::CandidateReport;
 use crate::call::multicast::targets::{Search, Targets};
+use crate::call::plan::Delivery;
 use crate::call::plan::calling_node::in_runtime;
-use crate::call::plan::proxy::ProxyCall;
+use crate::call::plan::outgoing::{OutgoingCall, TargetFilter};
+use crate::call::plan::proxy::ProviderQuery;
 use crate::call::plan::spec::CallSpec;
 use crate::call::plan::start::CallStart;
 use crate::call::plan::state::ClientBackend;
-use crate::call::plan::{CallPlan, TargetFilter};
 use crate::call::quorum::fanout::FanoutKind;
 use crate::call::reply::NodeRef;
 use crate::cluster::logic::roster::MemberState;
@@ -78,14 +78,14 @@ impl CallSpec<'_> {
         let in_process =
             || CandidateReport::new(service, method).eligible_node(&NodeRef::in_process().name);
         self.inspect(|query, topology| {
-            if let Some(proxy) = query.plan.via.exclusive(query.local_node) {
-                return proxy.report(query.plan);
+            if let Some(proxy) = query.call.via.exclusive(query.local_node) {
+                return proxy.report(query.call);
             }
             let why = with_absent_members(query, topology);
-            match selector_error(query.plan, topology) {
+            match selector_error(query.call, topology) {
                 Some(error) => why.with_fatal_error(&error),
                 None if why.askable() > 0 => why,
-                None => add_join_attempts(query.local_node, query.plan, why),
+                None => add_join_attempts(query.local_node, query.call, why),
             }
         })
         .unwrap_or_else(in_process)
@@ -93,14 +93,14 @@ impl CallSpec<'_> {
 
     /// Returns the eligible nodes, sorted by name.
     pub(crate) fn available_nodes(&self) -> Vec<NodeRef> {
-        self.inspect(|query, topology| match selector_error(query.plan, topology) {
+        self.inspect(|query, topology| match selector_error(query.call, topology) {
             Some(_) => Vec::new(),
-            None if query.plan.via.is_exclusive() => Vec::new(),
+            None if query.call.via.is_exclusive() => Vec::new(),
             None if self.method.names().0.ends_with("@*") => {
-                let ProviderQuery { local_node, plan } = query;
-                let proxy = plan.via.fallback(local_node, &local_node.mesh.view());
+                let ProviderQuery { local_node, call } = query;
+                let proxy = call.via.fallback(local_node, &local_node.mesh.view());
                 let found =
-                    proxy.and_then(|proxy| proxy.known_targets(ProxyCall { local_node, plan }));
+                    proxy.and_then(|proxy| proxy.known_targets(ProviderQuery { local_node, call }));
                 found.unwrap_or_default().nodes.to_vec()
             }
             None => query.find(&query.local_node.mesh.view()).nodes,
@@ -109,11 +109,10 @@ impl CallSpec<'_> {
     }
 
     pub(crate) fn missing_nodes(&self) -> BoxFuture<'static, Vec<String>> {
-        let call = self.node().zip(self.inspect(|query, _| query.plan.clone()));
+        let call = self.unsent_call(Delivery::Multicast);
         let find = async move {
-            let Some((local_node, mut plan)) = call else { return Vec::new() };
-            let targets =
-                Targets::find(&local_node, &mut plan, FanoutKind::All, None, Search::Wait).await;
+            let Some(mut call) = call else { return Vec::new() };
+            let targets = Targets::find(&mut call, FanoutKind::All, None, Search::Wait).await;
             targets.coverage.missing.to_vec()
         };
         in_runtime(self.node(), find).boxed()
@@ -125,29 +124,36 @@ impl CallSpec<'_> {
         &self,
         inspect: impl FnOnce(ProviderQuery<'_>, Option<&Topology>) -> R,
     ) -> Option<R> {
-        let ClientBackend::Node { local_node, local } = &self.client_state.backend else {
-            return None;
-        };
-        let mut plan = CallPlan::new(self, CallStart::now(self).0, TypesKey::NeedNames);
-        plan.local = self.method.find_in(local).map(|(served, _)| served.into_arc());
-        // Match signatures as for a typed call, even if the call is made by name.
-        plan.key = self.method.key();
+        let call = self.unsent_call(Delivery::Unicast)?;
+        let local_node = call.local_node.as_deref()?;
         let declared = local_node.current_topology();
         let topology = declared.as_deref().map(|declared| &*declared.topology);
-        Some(inspect(ProviderQuery { local_node, plan: &plan }, topology))
+        Some(inspect(ProviderQuery { local_node, call: &call }, topology))
+    }
+
+    /// The call, only for finding its nodes. `None` for a client without a node.
+    pub(crate) fn unsent_call(&self, delivery: Delivery) -> Option<OutgoingCall> {
+        let ClientBackend::Node { local, .. } = &self.client_state.backend else { return None };
+        let start = CallStart::now(self).0;
+        let mut call = OutgoingCall::new(self, start, TypesKey::NeedNames, delivery);
+        call.local = self.method.find_in(local).map(|(served, _)| served.into_arc());
+
+        // Match signatures as for a typed call, even if the call is made by name.
+        call.key = self.method.key();
+        Some(call)
     }
 }
 
 /// Reports the live nodes, and the members of the roster that are not running.
 fn with_absent_members(query: ProviderQuery<'_>, topology: Option<&Topology>) -> CandidateReport {
-    let ProviderQuery { local_node, plan } = query;
+    let ProviderQuery { local_node, call } = query;
     let view = local_node.mesh.view();
     let report = query.report(&view);
-    if !matches!(plan.targets, TargetFilter::AnyNode | TargetFilter::Selector(_)) {
+    if !matches!(call.targets, TargetFilter::AnyNode | TargetFilter::Selector(_)) {
         return report;
     }
-    let selector = plan.targets.selector().cloned().unwrap_or_else(Selector::any);
-    let service = plan.method.names().0;
+    let selector = call.targets.selector().cloned().unwrap_or_else(Selector::any);
+    let service = call.method.names().0;
     let roster = local_node.roster(service, &query.find(&view).nodes, &selector, topology);
     roster.members.iter().fold(report, |report, member| match member.state {
         MemberState::Lost | MemberState::Absent => {
@@ -159,6 +165,6 @@ fn with_absent_members(query: ProviderQuery<'_>, topology: Option<&Topology>) ->
 
 /// Returns the error if the call's selector has a name or tag that the topology does not declare.
 /// Such a call always fails.
-fn selector_error(plan: &CallPlan, topology: Option<&Topology>) -> Option<String> {
-    topology?.check(plan.targets.selector()?).err().map(|selector_error| selector_error.to_string())
+fn selector_error(call: &OutgoingCall, topology: Option<&Topology>) -> Option<String> {
+    topology?.check(call.targets.selector()?).err().map(|selector_error| selector_error.to_string())
 }

@@ -53,10 +53,10 @@ impl CallSpec<'_> {
     pub(crate) fn route_view(&self) -> RouteView {
         let candidates = self.inspect(|query, _| {
             let local_node = query.local_node;
-            let plan = query.plan;
-            let found = Candidates::find_now(local_node, plan).ok()?;
+            let call = query.call;
+            let found = Candidates::find_now(local_node, call).ok()?;
             let nodes = local_node.live.nodes();
-            let router = plan.router()?;
+            let router = call.router()?;
 
             let describe = |NodeRef { id, name }: &NodeRef| {
                 let peer = local_node.mesh.peer(id);
@@ -73,7 +73,7 @@ impl CallSpec<'_> {
                 }
             };
 
-            let order = Route::preview(&found.providers(Some(local_node), plan)?).into_iter();
+            let order = Route::preview(&found.providers(call)?).into_iter();
             let order = order.take(MAX_CANDIDATES).filter_map(|next| found.nodes.get(next.index));
 
             // Other nodes would deny a call that the access policy forbids.

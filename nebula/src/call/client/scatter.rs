@@ -148,8 +148,8 @@ where
     Multicast::new(local_node, crate::call::multicast::decode_typed::<M>, move |kind| {
         let prepare = async move {
             let mut parts = Vec::with_capacity(calls.len());
-            for (target, spec, payload) in calls {
-                let part = PreparedCall::new(spec, payload, || CallValues::<M>::boxed(), kind);
+            for (target, mut spec, payload) in calls {
+                let part = PreparedCall::new(&mut spec, payload, || CallValues::<M>::boxed(), kind);
                 parts.push((target, part.await));
             }
             PreparedCall::merge(parts, CalledMethod::typed::<M>(None))

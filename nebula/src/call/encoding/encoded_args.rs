@@ -58,6 +58,12 @@ impl Arguments<'_> {
 }
 
 impl EncodedArgs {
+    /// The arguments of a forwarded call, for [`Opaque`](super::NegotiatedEncoding::Opaque) requests.
+    #[cfg(any(feature = "bridges", feature = "fleets"))]
+    pub(crate) fn opaque(body: Bytes) -> Self {
+        Self { retained: Some((CallCodec::Postcard, body.into())), ..Self::default() }
+    }
+
     pub(crate) fn retained_bytes(&self) -> usize {
         let Some((_, body)) = &self.retained else { return 0 };
         body.first.len() + body.tail.iter().map(Bytes::len).sum::<usize>()

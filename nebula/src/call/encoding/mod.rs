@@ -46,6 +46,8 @@ pub(crate) enum NegotiatedEncoding {
     Samples([u8; 8]),
     /// Encoding with field names, because the node's types key differs, as far as is known.
     FieldNames(Option<[u8; 8]>),
+    /// The encoding in which a forwarded call has arrived. Its caller negotiates.
+    Opaque,
     /// JSON, regardless of the node's types.
     #[cfg(feature = "json")]
     Json,
@@ -57,6 +59,7 @@ impl NegotiatedEncoding {
         match types {
             TypesKey::Known(key) => Self::SameTypes(key),
             TypesKey::Unknown | TypesKey::NeedNames => Self::FieldNames(None),
+            TypesKey::Opaque => Self::Opaque,
             #[cfg(feature = "json")]
             TypesKey::Json => Self::Json,
         }
@@ -121,7 +124,7 @@ impl NegotiatedEncoding {
 
     pub(super) fn codec(self) -> CallCodec {
         match self {
-            Self::SameTypes(_) => CallCodec::Postcard,
+            Self::SameTypes(_) | Self::Opaque => CallCodec::Postcard,
             Self::FieldNames(_) | Self::Samples(_) => CallCodec::Cbor,
             #[cfg(feature = "json")]
             Self::Json => CallCodec::Json,

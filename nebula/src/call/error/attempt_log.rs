@@ -138,19 +138,6 @@ impl AttemptLog {
         self.0.get_or_insert_default().is_input_awaited = Some(is_awaited);
     }
 
-    /// Puts the attempts of `earlier` before the existing ones.
-    pub(crate) fn prepend(&mut self, mut earlier: Self) {
-        if let Some(later) = self.0.take() {
-            let inner = earlier.0.get_or_insert_default();
-            inner.executed = inner.executed.or(later.executed);
-            inner.omitted = inner.omitted.saturating_add(later.omitted);
-            for attempt in later.attempts {
-                earlier.push(attempt);
-            }
-        }
-        *self = earlier;
-    }
-
     /// The name of the last node tried.
     pub(crate) fn last_node_name(&self) -> Option<&str> {
         self.attempts().last().map(|attempt| &*attempt.name)
@@ -237,39 +224,21 @@ mod tests {
         assert_eq!(log.executed(), Executed::Unknown);
         assert!(log.to_string().ends_with("\n  and 1 more"), "{log}");
 
-        let mut last = AttemptLog::from(attempt("b", Executed::Yes));
-        last.prepend(log);
-        assert_eq!(last.executed(), Executed::Yes);
-        assert!(last.to_string().ends_with("\n  and 2 more"), "{last}");
-    }
-
-    #[test]
-    fn prepend_to_a_full_log_adds_to_the_count_of_attempts_left_out() {
-        let mut log = AttemptLog::default();
-        for _ in 0..MAX_LOGGED_ATTEMPTS {
-            log.push(attempt("a", Executed::No));
-        }
-        log.push(attempt("left out", Executed::Yes));
-        log.prepend(AttemptLog::from(attempt("first", Executed::No)));
+        log.push(attempt("b", Executed::Yes));
         assert_eq!(log.executed(), Executed::Yes);
         assert!(log.to_string().ends_with("\n  and 2 more"), "{log}");
     }
 
     #[test]
     fn earlier_attempts_come_first() {
-        let mut log = AttemptLog::from(attempt("second", Executed::No));
-        log.prepend(AttemptLog::from(attempt("first", Executed::Unknown)));
+        let mut log = AttemptLog::from(attempt("first", Executed::Unknown));
+        log.push(attempt("second", Executed::No));
         assert_eq!(
             log.to_string(),
             "\n  1. first (direct), run phase, after 12.0ms: timed out; may have run\
              \n  2. second (direct), dial phase, after 12.0ms: unreachable: no route to host; \
              did not run"
         );
-        let mut empty = AttemptLog::default();
-        empty.prepend(log.clone());
-        assert_eq!(empty, log);
-        log.prepend(AttemptLog::default());
-        assert_eq!(empty, log);
     }
 
     #[test]

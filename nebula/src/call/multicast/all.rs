@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::future::poll_fn;
+use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream, Stream, StreamExt};
@@ -10,13 +11,12 @@ use super::builder::Multicast;
 use super::record::ObserverSet;
 use super::rolling::Rolling;
 use super::{FanoutCall, ReplyClassifier};
-use crate::call::error::attempt::Outcome;
 use crate::call::error::candidate_report::NoTarget;
 use crate::call::options::not_a_future::not_a_future;
 use crate::call::plan::calling_node::in_runtime;
 use crate::call::plan::observe::in_span;
 use crate::call::plan::spec::UnsentCall;
-use crate::call::quorum::fanout::{FanoutKind, FanoutMachine};
+use crate::call::quorum::fanout::{FanoutKind, TargetResult};
 use crate::call::reply::{Entry, Replies};
 use crate::contract::payload::method::{Error, Method, Value};
 
@@ -92,9 +92,12 @@ pub(super) fn stream_all<'a, T: Send + 'a, E: Send + 'a>(
         prepared.spawn_local_handler();
 
         let call = prepared.call;
-        let machine = FanoutMachine::all(call.targets.nodes.clone(), || call.reject());
-        let machine = machine.inspect_err(|_| spans.end()).ok()?;
-        Some(StreamedAll { machine, call, classifier, spans, has_error: false })
+        if call.targets.nodes.is_empty() {
+            call.reject();
+            spans.end();
+            return None;
+        }
+        Some(StreamedAll { call, classifier, spans, has_error: false })
     };
     let steps = stream::once(started).flat_map(|all| stream::unfold(all, step));
     steps.flat_map(stream::iter).boxed()
@@ -119,7 +122,6 @@ impl<M: Method> fmt::Debug for All<'_, M> {
 
 /// A call to every target whose entries are read as they arrive.
 struct StreamedAll<'a, T, E> {
-    machine: FanoutMachine<T, E>,
     call: Box<FanoutCall>,
     classifier: ReplyClassifier<'a, T, E>,
     spans: ObserverSet,
@@ -133,30 +135,34 @@ async fn step<T, E>(
     all: Option<StreamedAll<'_, T, E>>,
 ) -> Option<(Vec<Entry<T, E>>, Option<StreamedAll<'_, T, E>>)> {
     let mut all = all?;
-    let StreamedAll { machine, call, classifier, spans, .. } = &mut all;
-    let next = in_runtime(call.local_node.clone(), async move {
+    let StreamedAll { call, classifier, spans, has_error } = &mut all;
+    let nodes = Arc::clone(&call.targets.nodes);
+    let local_node = call.local_node.clone();
+
+    let (fanout, classifier) = (&mut **call, &mut *classifier);
+    let next = async move {
         // The first step sends all requests. Otherwise an immediate result would leave some
         // unsent, while their timeout runs and the reader is busy with that result.
-        let is_first = !call.has_started;
-        call.launch(machine.needed());
-        if is_first {
-            call.in_flight.send_attempts();
+        if !fanout.has_started {
+            fanout.launch(nodes.len());
+            fanout.in_flight.send_attempts();
         }
-        poll_fn(move |cx| call.poll_step(machine, &*classifier, 1, cx)).await
-    });
-    let has_more = in_span(spans.only(), next).await;
 
-    let mut entries: Vec<_> = all.machine.drain().collect();
-    if has_more {
-        all.has_error |= entries.iter().any(|entry| entry.result.is_err());
+        poll_fn(|cx| fanout.poll_receive(cx, 1)).await;
+        let entry = |(TargetResult { index, result, elapsed, .. }, _)| Entry {
+            node: nodes[index].clone(),
+            result,
+            elapsed,
+        };
+        Vec::from_iter(fanout.take_results(classifier).map(entry))
+    };
+    let entries = in_span(spans.only(), in_runtime(local_node, next)).await;
+    *has_error |= entries.iter().any(|entry| entry.result.is_err());
+    if call.in_flight.len() > 0 {
         return Some((entries, Some(all)));
     }
 
-    // The call has finished. Each target without a result still gets an entry.
-    let StreamedAll { machine, call, mut spans, has_error, .. } = all;
-    let unanswered = |_, node: &_| call.in_flight.unanswered_log(node, Outcome::Cancelled);
-    entries.extend(machine.into_replies(call.started.elapsed(), unanswered));
-    call.record_result(!has_error && entries.iter().all(|entry| entry.result.is_ok()));
+    call.record_result(!*has_error);
     spans.end();
     Some((entries, None))
 }

@@ -13,22 +13,42 @@ use super::agreed::Agreed;
 use super::all::stream_all;
 use super::prepared::PreparedCall;
 use super::record::ObserverSet;
+use super::request::NewPayload;
 use super::rolling::Rolling;
 use super::stragglers::StragglerResults;
 use super::{FanoutCall, ReplyClassifier, ReplyDecoder, SuccessPredicate};
 use crate::call::error::candidate_report::NoTarget;
 use crate::call::plan::calling_node::{CallingNode, in_runtime};
 use crate::call::plan::observe::in_span;
-use crate::call::plan::spec::UnsentCall;
+use crate::call::plan::spec::{CallSpec, UnsentCall};
 use crate::call::quorum::fanout::{FanoutKind, FanoutMachine, QuorumRule};
 use crate::call::quorum::threshold::{Configured, Threshold};
 use crate::call::reply::fanout_error::{FirstError, QuorumError};
 use crate::call::reply::{Entry, Replies, Reply, Votes};
 use crate::contract::payload::method::{Error, Method, Value};
-use crate::contract::payload::values::CallValues;
+use crate::contract::payload::values::{CallPayload, CallValues};
 
-/// Finds the targets of a call.
-type Prepare<'a> = Box<dyn FnOnce(FanoutKind) -> BoxFuture<'a, PreparedCall> + Send + 'a>;
+/// Where the targets and the arguments of a call come from.
+enum Source<'a> {
+    /// The call of a generated client.
+    Typed { spec: CallSpec<'a>, payload: Box<dyn CallPayload>, new_reply_payload: NewPayload },
+    /// A scatter, or a call by name.
+    Other(Box<dyn FnOnce(FanoutKind) -> BoxFuture<'a, PreparedCall> + Send + 'a>),
+}
+
+impl Source<'_> {
+    #[expect(clippy::manual_async_fn, reason = "an async function would hold `self` twice")]
+    fn prepare(mut self, kind: FanoutKind) -> impl Future<Output = PreparedCall> {
+        async move {
+            match self {
+                Self::Typed { ref mut spec, payload, new_reply_payload } => {
+                    PreparedCall::new(spec, payload, new_reply_payload, kind).await
+                }
+                Self::Other(prepare) => prepare(kind).await,
+            }
+        }
+    }
+}
 
 /// An unsent call to many nodes, from [`scatter`](crate::call::scatter) or from a call by name. `T`
 /// is the value of a reply, and `E` the method's error.
@@ -38,7 +58,7 @@ type Prepare<'a> = Box<dyn FnOnce(FanoutKind) -> BoxFuture<'a, PreparedCall> + S
  `.agreed(..)` or `.rolling(..)`"]
 pub struct Multicast<'a, T, E> {
     local_node: Option<Arc<CallingNode>>,
-    prepare: Prepare<'a>,
+    source: Source<'a>,
     classifier: ReplyClassifier<'a, T, E>,
 }
 
@@ -50,7 +70,7 @@ impl<'a, T: Send + 'a, E: Send + 'a> Multicast<'a, T, E> {
     ) -> Self {
         Self {
             local_node,
-            prepare: Box::new(prepare),
+            source: Source::Other(Box::new(prepare)),
             classifier: ReplyClassifier { decode, success: None },
         }
     }
@@ -77,11 +97,11 @@ impl<'a, T: Send + 'a, E: Send + 'a> Multicast<'a, T, E> {
     /// Dropping the future [cancels](crate::guide::calls#cancellation) the calls in flight. The
     /// method may have started on some nodes, where it keeps running unless it is `idempotent`.
     pub fn all(self) -> BoxFuture<'a, Result<Replies<T, E>, NoTarget>> {
-        self.run(FanoutKind::All, |mut call, classifier| async move {
-            let machine = FanoutMachine::all(Arc::clone(&call.targets.nodes), || call.reject())?;
-            let mut replies = call
-                .run(machine, classifier, |all, elapsed, log| all.into_replies(elapsed, log))
-                .await;
+        self.run(FanoutKind::All, |mut call, mut classifier| async move {
+            let mut machine =
+                FanoutMachine::all(Arc::clone(&call.targets.nodes), || call.reject())?;
+            call.decide(&mut machine, &mut classifier).await;
+            let mut replies = machine.into_replies(call.unanswered());
 
             call.targets.hear_witnesses(&mut replies);
             call.record_result(replies.failures().next().is_none());
@@ -110,11 +130,11 @@ impl<'a, T: Send + 'a, E: Send + 'a> Multicast<'a, T, E> {
     /// Dropping the future [cancels](crate::guide::calls#cancellation) the calls in flight. The
     /// method may have started on some nodes, where it keeps running unless it is `idempotent`.
     pub fn first(self) -> BoxFuture<'a, Result<Reply<T>, FirstError<T, E>>> {
-        self.run(FanoutKind::First, |mut call, classifier| async move {
-            let machine = FanoutMachine::first(Arc::clone(&call.targets.nodes), || call.reject())?;
-            let first = call
-                .run(machine, classifier, |first, elapsed, log| first.into_first(elapsed, log))
-                .await;
+        self.run(FanoutKind::First, |mut call, mut classifier| async move {
+            let mut machine =
+                FanoutMachine::first(Arc::clone(&call.targets.nodes), || call.reject())?;
+            call.decide(&mut machine, &mut classifier).await;
+            let first = machine.into_first(call.unanswered());
 
             call.record_result(first.is_ok());
             call.finish_stragglers(StragglerResults::Discard);
@@ -141,18 +161,16 @@ impl<'a, T: Send + 'a, E: Send + 'a> Multicast<'a, T, E> {
     }
 
     pub(super) fn quorum_with(self, threshold: QuorumRule) -> BoxFuture<'a, QuorumResult<T, E>> {
-        self.run(FanoutKind::Quorum(threshold), move |mut call, classifier| async move {
-            let machine = call.quorum_machine(threshold)?;
-            let decode = classifier.decode;
-            let votes = call
-                .run(machine, classifier, |quorum, elapsed, log| quorum.into_votes(elapsed, log))
-                .await;
+        self.run(FanoutKind::Quorum(threshold), move |mut call, mut classifier| async move {
+            let mut machine = call.quorum_machine(threshold)?;
+            call.decide(&mut machine, &mut classifier).await;
+            let votes = machine.into_votes(call.unanswered());
 
             call.record_result(votes.is_ok());
             // Only `Votes` gives access to the results of the stragglers.
             let results =
                 if votes.is_ok() { StragglerResults::Keep } else { StragglerResults::Discard };
-            let late = call.finish_stragglers(results).map(|late| (late, decode));
+            let late = call.finish_stragglers(results).map(|late| (late, classifier.decode));
             Ok(Votes { late, ..votes? })
         })
     }
@@ -175,8 +193,8 @@ impl<'a, T: Send + 'a, E: Send + 'a> Multicast<'a, T, E> {
         self,
         kind: FanoutKind,
     ) -> BoxFuture<'a, (PreparedCall, ReplyClassifier<'a, T, E>)> {
-        let Self { local_node, prepare, classifier } = self;
-        in_runtime(local_node, async move { (prepare(kind).await, classifier) }).boxed()
+        let Self { local_node, source, classifier } = self;
+        in_runtime(local_node, async move { (source.prepare(kind).await, classifier) }).boxed()
     }
 
     /// Makes a call inside its span: finds the targets, and lets `run` call them.
@@ -185,9 +203,9 @@ impl<'a, T: Send + 'a, E: Send + 'a> Multicast<'a, T, E> {
         kind: FanoutKind,
         run: impl FnOnce(Box<FanoutCall>, ReplyClassifier<'a, T, E>) -> F + Send + 'a,
     ) -> BoxFuture<'a, R> {
-        let Self { local_node, prepare, classifier } = self;
+        let Self { local_node, source, classifier } = self;
         let future = async move {
-            let mut prepared = prepare(kind).await;
+            let mut prepared = source.prepare(kind).await;
             let mut spans = ObserverSet::take(&mut prepared);
             let result = in_span(spans.only(), pin!(run(prepared.call, classifier))).await;
             spans.end();
@@ -204,9 +222,11 @@ impl<'a, M: Method> UnsentCall<'a, M> {
     pub(crate) fn multicast(self) -> Multicast<'a, Value<M>, Error<M>> {
         let Self { spec, args, input } = self;
         let payload = Box::new(CallValues::<M>::new(args, input));
-        Multicast::new(spec.node(), super::decode_typed::<M>, move |kind| {
-            PreparedCall::new(spec, payload, || CallValues::<M>::boxed(), kind).boxed()
-        })
+        Multicast {
+            local_node: spec.node(),
+            source: Source::Typed { spec, payload, new_reply_payload: || CallValues::<M>::boxed() },
+            classifier: ReplyClassifier { decode: super::decode_typed::<M>, success: None },
+        }
     }
 }
 

@@ -29,26 +29,28 @@ pub(super) struct Spares {
 
 impl Spares {
     pub(super) fn new(request: &Request, targets: &Targets) -> Box<Self> {
-        let Request { local_node, plan, .. } = request;
+        let call = &request.call;
         let live = targets.nodes.iter().cloned().enumerate();
         let (mut order, nodes): (Vec<_>, Vec<_>) =
             live.filter(|(_, node)| !targets.is_absent(node)).unzip();
 
         // The targets are called in the order in which a unicast call would try them.
-        let candidates =
-            local_node.as_ref().map(|local_node| Candidates::new(local_node, plan, nodes.into()));
+        let candidates = call.local_node.as_ref().map(|local_node| Candidates {
+            route: targets.route(0).cloned(),
+            ..Candidates::new(local_node, call, nodes.into())
+        });
         if let Some(candidates) = &candidates
-            && let Some(providers) = candidates.providers(local_node.as_deref(), plan)
+            && let Some(providers) = candidates.providers(call)
         {
             // `next.index` refers to the live nodes, and `order` maps it to the index of the
             // target.
             order = Route::preview(&providers).iter().map(|next| order[next.index]).collect();
         }
 
-        let measured = candidates.and_then(|candidates| plan.hedge_delay(&candidates.nodes));
-        let delay = match plan.hedge {
+        let measured = candidates.and_then(|candidates| call.hedge_delay(&candidates.nodes));
+        let delay = match call.hedge {
             Some(HedgeDelay::Fixed(delay)) => delay,
-            _ => measured.unwrap_or(Duration::MAX).min(plan.remaining() / TIMEOUT_DIVISOR),
+            _ => measured.unwrap_or(Duration::MAX).min(call.remaining() / TIMEOUT_DIVISOR),
         };
         let hedge_at = Instant::now() + delay;
         Box::new(Self { order: order.into_iter(), delay, hedge_at })

@@ -21,9 +21,10 @@ use macula::rpc::{CompletionQueue, Headers};
 use tokio::task::coop::{has_budget_remaining, unconstrained};
 use tokio::time::{Instant, Sleep, sleep_until};
 
-use super::request::{Requests, StartedAttempt, TargetAttempt};
+use super::request::{Requests, StartedAttempt};
 use super::{AttemptReply, split_headers};
 use crate::call::attempt::RunningAttempt;
+use crate::call::attempt::remote::RemoteAttempt;
 use crate::call::attempt::remote::request::SharedRequest;
 use crate::call::error::CallError;
 use crate::call::error::attempt::{Attempt, Ending, Executed, Outcome, Phase};
@@ -63,7 +64,7 @@ pub(super) struct InFlight {
 }
 
 struct Slot {
-    attempt: TargetAttempt,
+    attempt: RunningAttempt,
     /// `None` while the attempt waits for the response to the shared request.
     waker: Option<Arc<SlotWaker>>,
 }
@@ -124,13 +125,22 @@ impl InFlight {
     #[inline]
     pub(super) fn send_shared(&mut self, index: usize, shared: &mut SharedRequest) -> bool {
         let Ok(request) = self.requests.get(index) else { return false };
-        let Some(attempt) = request.start_shared(&self.nodes[index], shared, &self.queue, index)
-        else {
+        let Some(attempt) = RemoteAttempt::start_shared(
+            &request.call,
+            &self.nodes[index],
+            shared,
+            &self.queue,
+            index,
+        ) else {
             return false;
         };
 
-        let deadline = request.plan.time_budget.deadline();
-        self.insert(index, Slot { attempt, waker: None }, deadline);
+        let deadline = request.call.time_budget.deadline();
+        self.insert(
+            index,
+            Slot { attempt: RunningAttempt::Remote(attempt), waker: None },
+            deadline,
+        );
         true
     }
 
@@ -142,7 +152,7 @@ impl InFlight {
                 self.with_waker += 1;
                 let waker = SlotWaker::new(&self.queue, index);
                 waker.wake_by_ref();
-                let deadline = attempt.running.deadline();
+                let deadline = attempt.deadline();
                 self.insert(index, Slot { attempt, waker: Some(waker) }, deadline);
             }
             Err(error) => self.push_result(index, Err(error)),
@@ -243,7 +253,7 @@ impl InFlight {
         let (Some(slot), Ok(request)) = (&mut self.slots[index], self.requests.get(index)) else {
             return self.poll_encoded_success(cx);
         };
-        let Some((body, elapsed)) = slot.attempt.running.take_success(&request.plan) else {
+        let Some((body, elapsed)) = slot.attempt.take_success(&request.call) else {
             self.deferred = Some(index);
             return Poll::Ready(None);
         };
@@ -251,7 +261,7 @@ impl InFlight {
         let reply = EncodedReply {
             body,
             elapsed: self.shared_after + elapsed,
-            is_idempotent: request.plan.method.is_idempotent(),
+            is_idempotent: request.call.method.is_idempotent(),
             new_payload: request.new_reply_payload,
         };
         self.remove(index);
@@ -266,7 +276,8 @@ impl InFlight {
         };
         let mut payload = self.spare_payload.take().unwrap_or_else(request.new_reply_payload);
         let is_shared = slot.waker.is_none();
-        let reply = if is_shared { slot.attempt.take_reply(request, &mut *payload) } else { None };
+        let reply =
+            if is_shared { request.take_reply(&mut slot.attempt, &mut *payload) } else { None };
 
         match reply {
             Some(Ok(elapsed)) => self.results.push_back(TargetResult {
@@ -295,7 +306,7 @@ impl InFlight {
 
         let waker = Waker::from(Arc::clone(slot_waker));
         let cx = &mut Context::from_waker(&waker);
-        let Poll::Ready(result) = slot.attempt.poll(request, &mut *payload, cx) else {
+        let Poll::Ready(result) = request.poll(&mut slot.attempt, &mut *payload, cx) else {
             self.spare_payload = Some(payload);
 
             // An attempt that has woken itself would be polled again immediately.
@@ -329,12 +340,12 @@ impl InFlight {
         // `earliest` is rebuilt from the targets that stay in flight.
         for index in 0..self.slots.len() {
             let Some(Slot { attempt, .. }) = &self.slots[index] else { continue };
-            let deadline = attempt.running.deadline();
-            let is_expired = attempt.running.expire(now);
+            let deadline = attempt.deadline();
+            let is_expired = attempt.expire(now);
 
             // A response may have arrived since the queue was drained. Checked last, because its
             // slot no longer has the extended deadline.
-            if matches!(&attempt.running, RunningAttempt::Remote(remote) if remote.has_response()) {
+            if matches!(attempt, RunningAttempt::Remote(remote) if remote.has_response()) {
                 self.advance(index);
             }
 
@@ -366,7 +377,7 @@ impl InFlight {
     /// Cancels the attempt on a target without giving it a result.
     fn abandon(&mut self, index: usize) {
         if let (Some(slot), Ok(request)) = (&self.slots[index], self.requests.get(index)) {
-            slot.attempt.record_if_timed_out(request);
+            request.record_if_timed_out(&slot.attempt);
         }
         self.remove(index);
     }
@@ -379,15 +390,15 @@ impl InFlight {
 
     /// Returns the attempt log for a target that has not replied, with the given outcome.
     pub(super) fn unanswered_log(&self, target: &NodeRef, outcome: Outcome) -> AttemptLog {
-        let request = self.requests.iter().next();
+        let request = self.requests.0.iter().flatten().next();
         let local_id =
-            request.and_then(|request| request.local_node.as_ref()).map(|node| node.id());
+            request.and_then(|request| request.call.local_node.as_ref()).map(|node| node.id());
         let is_local = target.known_id().zip(local_id).is_none_or(|(id, local)| id == local);
         let path = if is_local { Path::Local } else { Path::Direct };
 
         let ending = Ending { phase: Phase::Run, outcome, executed: Executed::Unknown };
         let attempt = Attempt::finished(target, path, self.started.elapsed(), ending);
-        let is_idempotent = request.is_some_and(|request| request.plan.method.is_idempotent());
+        let is_idempotent = request.is_some_and(|request| request.call.method.is_idempotent());
         AttemptLog::from(attempt).with_idempotence(is_idempotent)
     }
 }

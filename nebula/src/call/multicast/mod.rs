@@ -8,7 +8,7 @@
 //! Dropping the future before then cancels all attempts.
 //!
 //! A `FanoutCall` does the I/O, and knows no method's types. The sans-I/O `FanoutMachine` in
-//! [`call::quorum`](super::quorum) counts the results and *decides* the call. `poll_step` connects the
+//! [`call::quorum`](super::quorum) counts the results and *decides* the call. `decide` connects the
 //! two: it receives results, has the `ReplyClassifier` decode them, and passes them to the machine.
 
 pub(crate) mod agreed;
@@ -83,6 +83,7 @@ pub(crate) struct FanoutCall {
 
 impl FanoutCall {
     /// Creates a call that has sent nothing. It is boxed because it passes through several futures.
+    #[inline(always)]
     fn new(
         method: CalledMethod,
         targets: Targets,
@@ -108,69 +109,40 @@ impl FanoutCall {
 
     /// The reason why there is no target.
     fn why(&self) -> CandidateReport {
-        self.targets.why.clone().unwrap_or_else(|| self.empty_report())
-    }
-
-    fn empty_report(&self) -> CandidateReport {
         let (service, method) = self.method.names();
-        CandidateReport::new(service, method)
+        self.targets.why.clone().unwrap_or_else(|| CandidateReport::new(service, method))
     }
 
-    /// Passes the next results to the machine, and returns whether the call continues. `batch` is
-    /// the number of replies for which the task is woken.
-    // The predicate need not be `Sync`, so `classifier` is borrowed mutably to keep the future
-    // `Send`.
-    /// Passes the next results to the machine, and resolves to whether the call continues. `batch`
-    /// is the number of replies for which the task is woken. Call [`launch`](Self::launch) first.
-    #[inline]
-    fn poll_step<T, E>(
+    /// Starts the call, and passes its results to the machine until that has decided.
+    // The predicate need not be `Sync`, so `classifier` is borrowed mutably to keep the future `Send`.
+    fn decide<T, E>(
         &mut self,
         machine: &mut FanoutMachine<T, E>,
-        classifier: &ReplyClassifier<'_, T, E>,
-        batch: usize,
-        cx: &mut Context<'_>,
-    ) -> Poll<bool> {
-        if !ready!(self.poll_receive(cx, batch)) {
-            machine.on_deadline();
-            return Poll::Ready(false);
-        }
-        Poll::Ready(machine.on_replies(self.take_results(classifier)).is_none())
-    }
-
-    /// Runs the call until it is decided, and converts the final state machine with `result`.
-    ///
-    /// `result` also gets the elapsed time, and a function that returns the attempt log of a target
-    /// without a result. That log is empty if the target was never called.
-    async fn run<T, E, R>(
-        &mut self,
-        machine: FanoutMachine<T, E>,
-        mut classifier: ReplyClassifier<'_, T, E>,
-        result: impl FnOnce(FanoutMachine<T, E>, Duration, &dyn Fn(usize, &NodeRef) -> AttemptLog) -> R,
-    ) -> R {
-        let mut machine = machine.with_coverage(self.targets.coverage.clone());
+        classifier: &mut ReplyClassifier<'_, T, E>,
+    ) -> impl Future<Output = ()> {
+        machine.coverage = self.targets.coverage.clone();
         self.launch(machine.needed());
 
-        // The predicate need not be `Sync`, so the closure borrows it mutably to stay `Send`.
-        let (call, state, classifier) = (&mut *self, &mut machine, &mut classifier);
-        let decided = poll_fn(move |cx| {
-            while ready!(call.poll_step(state, classifier, state.results_until_decision(), cx)) {
-                call.launch(state.needed());
+        poll_fn(move |cx| {
+            while ready!(self.poll_receive(cx, machine.results_until_decision())) {
+                if machine.on_replies(self.take_results(&*classifier)).is_some() {
+                    return Poll::Ready(());
+                }
+                self.launch(machine.needed());
             }
+            machine.on_deadline();
             Poll::Ready(())
-        });
-        decided.await;
+        })
+    }
 
-        let unanswered = |index, node: &NodeRef| {
+    /// Describes a target without a result: how long the call has waited for it, and its attempt,
+    /// unless it was never called.
+    fn unanswered(&self) -> impl Fn(usize, &NodeRef) -> (Duration, AttemptLog) {
+        |index, node| {
             let was_called = self.in_flight.bytes(index).is_some();
-            if was_called {
-                self.in_flight.unanswered_log(node, Outcome::Cancelled)
-            } else {
-                AttemptLog::default()
-            }
-        };
-        // Only a target without a result takes its time from the call.
-        let elapsed = if machine.is_complete() { Duration::ZERO } else { self.started.elapsed() };
-        result(machine, elapsed, &unanswered)
+            let log = was_called.then(|| self.in_flight.unanswered_log(node, Outcome::Cancelled));
+            (self.started.elapsed(), log.unwrap_or_default())
+        }
     }
 
     /// Starts the call if it has not started, and calls the spares that `needed` more successes
@@ -213,6 +185,7 @@ impl FanoutCall {
         })
     }
 
+    #[inline]
     fn record_attempt<T>(&mut self, index: usize, result: &Result<T, CallError>) {
         if let Some((record, node)) = self.record.as_mut().zip(self.targets.nodes.get(index)) {
             record.add(node, result.as_ref().err());

@@ -12,13 +12,11 @@ use super::FanoutCall;
 use super::prepared::PreparedCall;
 use super::targets::Targets;
 use crate::call::error::CallError;
-use crate::call::plan::CallPlan;
-use crate::call::plan::calling_node::CallingNode;
 use crate::call::plan::observe::{CallObservers, MAX_SPAN_NODES};
+use crate::call::plan::outgoing::OutgoingCall;
 use crate::call::quorum::fanout::FanoutKind;
 use crate::call::reply::NodeRef;
 use crate::call::reply::fanout_error::brief;
-use crate::contract::info::is_internal_service;
 use crate::observe::logic::outcome::{PARTIAL, WorkOutcome};
 use crate::observe::meter::WorkMeter;
 use crate::observe::report::WorkKind;
@@ -57,10 +55,10 @@ struct Summary {
 }
 
 impl CallRecord {
-    pub(super) fn new(local_node: Option<&CallingNode>, plan: &CallPlan, kind: FanoutKind) -> Self {
-        let (service, method) = plan.method.names();
-        let history = plan.history.as_ref().filter(|_| !is_internal_service(service));
-        let meter = local_node.zip(history).map(|(node, history)| {
+    pub(super) fn new(call: &OutgoingCall, kind: FanoutKind) -> Self {
+        let (service, method) = call.method.names();
+        let history = call.history.as_ref().filter(|history| history.statistics.is_some());
+        let meter = call.local_node.as_ref().zip(history).map(|(node, history)| {
             let new = || node.work.meter(WorkKind::Multicast, &format!("{service}.{method}"));
             Arc::clone(history.multicast_meter.get_or_init(new))
         });
@@ -68,7 +66,7 @@ impl CallRecord {
             meter.note_source();
         }
 
-        let headers = plan.headers.clone();
+        let headers = call.headers.clone();
         Self {
             meter,
             headers,
@@ -80,6 +78,7 @@ impl CallRecord {
         }
     }
 
+    #[inline]
     pub(super) fn add(&mut self, node: &NodeRef, error: Option<&CallError>) {
         let Some(error) = error else { return self.replies += 1 };
         self.failed += 1;
@@ -108,6 +107,7 @@ impl CallRecord {
 
 impl FanoutCall {
     /// Notes for the observers whether the result of a target is a success.
+    #[inline]
     pub(super) fn record_verdict(&mut self, index: usize, is_success: bool) {
         let observed = self.record.as_mut().and_then(|record| record.observed.as_mut());
         let Some((observed, node)) = observed.zip(self.targets.nodes.get(index)) else { return };

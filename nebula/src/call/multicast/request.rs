@@ -9,24 +9,25 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
-use macula::rpc::{CompletionQueue, DeadlineBudget, Headers};
+use macula::rpc::{DeadlineBudget, Headers};
 use tokio::time::Instant;
 
 use super::AttemptReply;
 use crate::call::attempt::RunningAttempt;
+use crate::call::attempt::remote::AttemptOptions;
 use crate::call::attempt::remote::request::SharedRequest;
-use crate::call::attempt::remote::{AttemptOptions, RemoteAttempt};
 use crate::call::encoding::encoded_args::{Arguments, EncodedArgs};
 use crate::call::error::CallError;
-use crate::call::error::attempt::Outcome;
+use crate::call::error::attempt::{Attempt, Outcome};
 use crate::call::error::attempt_log::AttemptLog;
 use crate::call::outcome::failed::FailedAttempt;
-use crate::call::plan::CallPlan;
-use crate::call::plan::calling_node::CallingNode;
-use crate::call::plan::proxy::{Launch, ProxyRoute};
-use crate::call::plan::start::DeadlineMargin;
+use crate::call::plan::Delivery;
+use crate::call::plan::outgoing::OutgoingCall;
+use crate::call::plan::proxy::{Launch, RouteRef};
+use crate::call::plan::spec::CallSpec;
+use crate::call::plan::start::{CallStart, DeadlineMargin};
+use crate::call::plan::state::ClientBackend;
 use crate::call::reply::NodeRef;
 use crate::contract::payload::values::CallPayload;
 
@@ -34,11 +35,10 @@ use crate::contract::payload::values::CallPayload;
 pub(super) type NewPayload = fn() -> Box<dyn CallPayload>;
 
 /// An attempt, or the error that has prevented its start.
-pub(super) type StartedAttempt = Result<TargetAttempt, CallError>;
+pub(super) type StartedAttempt = Result<RunningAttempt, CallError>;
 
 pub(super) struct Request {
-    pub(super) local_node: Option<Arc<CallingNode>>,
-    pub(super) plan: Arc<CallPlan>,
+    pub(super) call: OutgoingCall,
     /// Keeps the deadline before that of the handler that makes the call, if there is one.
     pub(super) margin: Option<Box<DeadlineMargin>>,
     /// The typed arguments, until no further attempt can start.
@@ -48,61 +48,59 @@ pub(super) struct Request {
     pub(super) new_reply_payload: NewPayload,
 }
 
-/// The requests of a call. An `Err` becomes the result of the targets that it covers.
-pub(super) enum Requests {
-    Same(Result<Request, CallError>),
-    PerTarget(Vec<Result<Request, CallError>>),
-}
-
-pub(super) struct TargetAttempt {
-    pub(super) running: RunningAttempt,
-    /// Replaces the request's plan for a target that has its own route or timeout.
-    own_plan: Option<Arc<CallPlan>>,
-}
+/// The requests of a call: one for all targets, or one for each. An `Err` becomes the result of the
+/// targets that it covers.
+#[derive(Default)]
+pub(super) struct Requests(pub(super) Vec<Result<Request, CallError>>);
 
 impl Requests {
+    /// Creates one request for all targets. Also returns the error if the call must not be sent.
+    pub(super) fn new(
+        spec: &CallSpec<'_>,
+        payload: Box<dyn CallPayload>,
+        new_reply_payload: NewPayload,
+    ) -> (Self, Result<(), CallError>) {
+        let (mut start, precheck) = CallStart::now(spec);
+        let margin = DeadlineMargin::new(spec);
+        if let Some(margin) = &margin {
+            start.time_budget = margin.apply(start.time_budget);
+        }
+
+        let mut call =
+            OutgoingCall::new(spec, start, spec.types_key(&*payload), Delivery::Multicast);
+        call.local = match &spec.client_state.backend {
+            ClientBackend::InProcess(served) => Some(Arc::clone(served)),
+            ClientBackend::Node { local, .. } => {
+                spec.method.find_in(local).map(|(served, _)| served.into_arc())
+            }
+        };
+
+        let args = EncodedArgs::default();
+        let request = Request { call, margin, payload: Some(payload), args, new_reply_payload };
+        (Self(vec![Ok(request)]), precheck)
+    }
+
     /// The request to the target with this index.
     #[inline]
     pub(super) fn get(&self, index: usize) -> Result<&Request, &CallError> {
-        match self {
-            Self::Same(request) => request.as_ref(),
-            Self::PerTarget(requests) => requests[index].as_ref(),
-        }
+        self.0[index.min(self.0.len() - 1)].as_ref()
     }
 
+    /// Like [`get`](Self::get), with a copy of the error.
     #[inline]
-    pub(super) fn get_mut(&mut self, index: usize) -> Result<&mut Request, &mut CallError> {
-        match self {
-            Self::Same(request) => request.as_mut(),
-            Self::PerTarget(requests) => requests[index].as_mut(),
-        }
+    pub(super) fn get_mut(&mut self, index: usize) -> Result<&mut Request, CallError> {
+        let index = index.min(self.0.len() - 1);
+        self.0[index].as_mut().map_err(|error| error.clone())
     }
 
     /// The request, if all targets share one.
     #[inline]
     pub(super) fn shared(&self) -> Option<&Request> {
-        match self {
-            Self::Same(request) => request.as_ref().ok(),
-            Self::PerTarget(requests) => {
-                requests.first().filter(|_| requests.len() == 1)?.as_ref().ok()
-            }
-        }
-    }
-
-    pub(super) fn iter(&self) -> impl Iterator<Item = &Request> {
-        let requests = match self {
-            Self::Same(request) => std::slice::from_ref(request),
-            Self::PerTarget(requests) => requests,
-        };
-        requests.iter().flatten()
+        if let [Ok(request)] = &self.0[..] { Some(request) } else { None }
     }
 
     pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Request> {
-        let requests = match self {
-            Self::Same(request) => std::slice::from_mut(request),
-            Self::PerTarget(requests) => requests,
-        };
-        requests.iter_mut().flatten()
+        self.0.iter_mut().flatten()
     }
 }
 
@@ -111,143 +109,109 @@ impl Request {
     pub(super) fn share(&mut self, targets: &[NodeRef], began: Instant) -> Option<SharedRequest> {
         let payload = self.payload.as_deref_mut()?;
         let mut args = Arguments { payload, encoded: &mut self.args, is_retained: true };
-        SharedRequest::new(self.local_node.as_ref()?, &self.plan, targets, &mut args, began)
+        SharedRequest::new(self.call.local_node.as_ref()?, &self.call, targets, &mut args, began)
     }
 
-    /// See [`RemoteAttempt::start_shared`].
-    #[inline(always)]
-    pub(super) fn start_shared(
-        &self,
-        node: &NodeRef,
-        shared: &mut SharedRequest,
-        queue: &Arc<CompletionQueue>,
-        index: usize,
-    ) -> Option<TargetAttempt> {
-        let local_node = self.local_node.as_ref()?;
-        let attempt =
-            RemoteAttempt::start_shared(local_node, &self.plan, node, shared, queue, index)?;
-        Some(TargetAttempt { running: RunningAttempt::Remote(attempt), own_plan: None })
+    /// Creates the attempt on `node`. Nothing is sent before the first poll.
+    pub(super) fn start(&mut self, node: &NodeRef, route: RouteRef<'_>) -> StartedAttempt {
+        let payload = &mut **self.payload.get_or_insert_with(self.new_reply_payload);
+        let args = Arguments { payload, encoded: &mut self.args, is_retained: true };
+        start(&self.call, args, node, route, Launch::Together)
     }
 
-    /// Creates the attempt on `node`, which is reached by `route` if it has one of its own. Nothing
-    /// is sent before the first poll.
-    pub(super) fn start(
+    /// Starts an attempt that runs by itself, and has the call's whole timeout from now on.
+    pub(super) fn roll_to(
         &mut self,
         node: &NodeRef,
-        route: Option<Arc<dyn ProxyRoute>>,
-        launch: Launch,
-    ) -> StartedAttempt {
-        let began = Instant::now();
-        let own_plan = (route.is_some() || launch == Launch::Rolling).then(|| {
-            let mut plan = CallPlan::clone(&self.plan);
-            plan.via.route = route.or(plan.via.route);
-            if launch == Launch::Rolling {
-                plan.time_budget = self.budget_from(began);
-                plan.started = began;
-            }
-            Arc::new(plan)
-        });
+        route: RouteRef<'_>,
+    ) -> Result<BoxFuture<'static, AttemptReply>, CallError> {
+        let mut call = self.call.clone();
+        let budget = call.time_budget;
+        let timeout = budget.deadline() - call.started;
+        call.started = Instant::now();
+        let whole = DeadlineBudget::new(call.started + timeout, budget.room(), budget.extensions());
+        call.time_budget = self.margin.as_ref().map_or(whole, |margin| margin.apply(whole));
 
-        let Self { local_node, plan, payload, args, new_reply_payload, .. } = self;
-        let plan = own_plan.as_ref().unwrap_or(plan);
-        if let Some(route) = &plan.via.route {
-            route.check(plan, node, launch)?;
-        }
-        if began >= plan.time_budget.deadline() {
-            return Err(CallError::Deadline(AttemptLog::default()));
-        }
-        if plan.cancellation.as_ref().is_some_and(|token| token.is_cancelled()) {
-            return Err(CallError::Cancelled(AttemptLog::default()));
-        }
+        let payload = &mut **self.payload.get_or_insert_with(self.new_reply_payload);
+        let args = Arguments { payload, encoded: &mut self.args, is_retained: true };
+        let attempt = start(&call, args, node, route, Launch::Rolling)?;
 
-        // An unresponsive node remains a target, so the call does not fail over.
-        let options = AttemptOptions { began, has_alternative: false, task: None };
-        let payload = &mut **payload.get_or_insert_with(*new_reply_payload);
-        let mut args = Arguments { payload, encoded: args, is_retained: true };
-        let running = RunningAttempt::start(local_node.as_ref(), plan, node, &mut args, options)
-            .map_err(|reason| {
-                CallError::Protocol(plan.unsent_log(local_node.as_deref(), reason))
-            })?;
-        Ok(TargetAttempt { running, own_plan })
-    }
-
-    /// The call's whole timeout, from `began` on.
-    fn budget_from(&self, began: Instant) -> DeadlineBudget {
-        let CallPlan { time_budget, started, .. } = *self.plan;
-        let deadline = began + time_budget.deadline().saturating_duration_since(started);
-        let full = DeadlineBudget::new(deadline, time_budget.room(), time_budget.extensions());
-        self.margin.as_ref().map_or(full, |margin| margin.apply(full))
-    }
-
-    /// Lets an attempt run by itself, as those of a rolling call do.
-    pub(super) fn run(&self, attempt: TargetAttempt) -> BoxFuture<'static, AttemptReply> {
-        let request = Self {
-            local_node: self.local_node.clone(),
-            plan: Arc::clone(&self.plan),
-            margin: None,
-            payload: None,
-            args: self.args.clone(),
-            new_reply_payload: self.new_reply_payload,
-        };
+        let request = Self { call, margin: None, payload: None, args: self.args.clone(), ..*self };
         let mut running = DropGuard::new((attempt, request), |(attempt, request)| {
-            attempt.record_if_timed_out(&request);
+            request.record_if_timed_out(&attempt);
         });
-
-        let run = async move {
+        Ok(Box::pin(async move {
             let (attempt, request) = &mut *running;
             let mut payload = (request.new_reply_payload)();
-            let result = poll_fn(|cx| attempt.poll(request, &mut *payload, cx)).await;
+            let result = poll_fn(|cx| request.poll(attempt, &mut *payload, cx)).await;
             DropGuard::dismiss(running);
             result.map(|headers| (payload, headers))
-        };
-        run.boxed()
+        }))
     }
-}
 
-impl TargetAttempt {
-    /// Polls the attempt, which decodes its reply into `payload`.
+    /// Polls an attempt, which decodes its reply into `payload`.
     pub(super) fn poll(
         &mut self,
-        request: &mut Request,
+        attempt: &mut RunningAttempt,
         payload: &mut dyn CallPayload,
         cx: &mut Context<'_>,
     ) -> Poll<Result<Headers, CallError>> {
-        let plan = self.own_plan.as_ref().unwrap_or(&request.plan);
-        let mut args = Arguments { payload, encoded: &mut request.args, is_retained: true };
-        let result = ready!(self.running.poll(request.local_node.as_ref(), plan, &mut args, cx));
-        Poll::Ready(result.map_err(|failed| into_call_error(*failed, plan)))
+        let mut args = Arguments { payload, encoded: &mut self.args, is_retained: true };
+        let result = ready!(attempt.poll(&self.call, &mut args, cx));
+        Poll::Ready(result.map_err(|failed| into_call_error(*failed, &self.call)))
     }
 
-    /// Like [`poll`](Self::poll), if a plain reply to the shared request has arrived. Returns the
-    /// duration of the attempt.
+    /// Like [`poll`](Self::poll), if a plain reply has arrived. Returns the duration of the attempt.
     #[inline]
     pub(super) fn take_reply(
-        &mut self,
-        request: &Request,
+        &self,
+        attempt: &mut RunningAttempt,
         payload: &mut dyn CallPayload,
     ) -> Option<Result<Duration, CallError>> {
-        let RunningAttempt::Remote(attempt) = &mut self.running else { return None };
-        let Request { local_node, plan, .. } = request;
-        let local_node = local_node.as_ref()?;
+        let RunningAttempt::Remote(attempt) = attempt else { return None };
+        let local_node = self.call.local_node.as_ref()?;
         let (body, at) = attempt.take_plain_reply()?;
-        let result = attempt.finish_plain(&body, at, local_node, plan, payload);
-        Some(result.map_err(|failed| into_call_error(*failed, plan)))
+        let result = attempt.finish_plain(&body, at, local_node, &self.call, payload);
+        Some(result.map_err(|failed| into_call_error(*failed, &self.call)))
     }
 
     /// Counts an attempt that is about to be dropped, if that is because its call has timed out.
-    pub(super) fn record_if_timed_out(&self, request: &Request) {
-        let plan = self.own_plan.as_ref().unwrap_or(&request.plan);
-        if let Some(recorder) = plan.recorder().filter(|_| plan.remaining().is_zero()) {
-            let mut attempt = self.running.cancelled_entry(request.local_node.as_deref());
-            attempt.outcome = Outcome::TimedOut;
-            recorder.unanswered(&attempt);
+    pub(super) fn record_if_timed_out(&self, attempt: &RunningAttempt) {
+        if self.call.remaining().is_zero() {
+            let attempt =
+                Attempt { outcome: Outcome::TimedOut, ..attempt.cancelled_entry(&self.call) };
+            self.call.recorder().unanswered(&attempt);
         }
     }
+}
+
+fn start(
+    call: &OutgoingCall,
+    mut args: Arguments<'_>,
+    node: &NodeRef,
+    route: RouteRef<'_>,
+    launch: Launch,
+) -> StartedAttempt {
+    if let Some(route) = route {
+        route.check(call, node, launch)?;
+    }
+    let began = Instant::now();
+    if began >= call.time_budget.deadline() {
+        return Err(CallError::Deadline(AttemptLog::default()));
+    }
+    if call.is_cancelled() {
+        return Err(CallError::Cancelled(AttemptLog::default()));
+    }
+
+    // An unresponsive node remains a target, so the call does not fail over.
+    let options = AttemptOptions { began, route, has_alternative: false, task: None };
+    RunningAttempt::start(call, node, &mut args, options)
+        .map_err(|reason| CallError::Protocol(call.unsent_attempt(reason).into()))
 }
 
 /// A target gets one attempt, so the failure of that is the target's error.
 #[cold]
-fn into_call_error(failed: FailedAttempt, plan: &CallPlan) -> CallError {
-    plan.recorder().inspect(|recorder| recorder.unanswered(&failed.attempt));
-    failed.into_call_error(&plan.method, AttemptLog::default().proxied(plan.via.is_exclusive()))
+fn into_call_error(failed: FailedAttempt, call: &OutgoingCall) -> CallError {
+    call.recorder().unanswered(&failed.attempt);
+    failed.into_call_error(&call.method, AttemptLog::default().proxied(call.via.is_exclusive()))
 }

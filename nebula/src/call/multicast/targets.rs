@@ -20,13 +20,15 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::call::candidates::names::{one_per_name, without_predecessors};
 use crate::call::candidates::{Candidates, NoCandidates, cancelled};
+use crate::call::error::CallError;
 use crate::call::error::candidate_report::CandidateReport;
+use crate::call::method::CalledMethod;
 use crate::call::options::picker::NodePicker;
 use crate::call::options::replicas::ReplicaSet;
 use crate::call::plan::calling_node::CallingNode;
-use crate::call::plan::proxy::{ProxiedTargets, ProxyCall, ProxyRoute};
+use crate::call::plan::outgoing::{OutgoingCall, TargetFilter};
+use crate::call::plan::proxy::{ProviderQuery, ProxiedTargets, ProxyRoute, RouteRef};
 use crate::call::plan::roster::{CallRoster, JOIN_TIMEOUT, QuorumUse};
-use crate::call::plan::{CallPlan, TargetFilter};
 use crate::call::quorum::fanout::{FanoutKind, QuorumRule};
 use crate::call::reply::{Coverage, NodeRef};
 use crate::cluster::logic::roster::Basis;
@@ -49,7 +51,7 @@ const TOPOLOGY_PENDING: &str = "no provider has sent its topology yet; retry, or
 pub(crate) struct Targets {
     /// The nodes that get an entry, each listed once. Results carry an index into this list.
     pub(crate) nodes: Arc<[NodeRef]>,
-    /// The route to each node, if they differ.
+    /// If a proxy has found the nodes: one route for all of them, or one for each.
     pub(super) routes: Vec<Arc<dyn ProxyRoute>>,
     pub(crate) coverage: Coverage,
     /// If set, `nodes` are its members, including the absent ones.
@@ -78,7 +80,7 @@ impl Targets {
     }
 
     /// The targets of a client without a node, whose service stands in for each member of a replica set.
-    pub(super) fn in_process(targets: &TargetFilter) -> Self {
+    fn in_process(targets: &TargetFilter) -> Self {
         let TargetFilter::Among(replicas) = targets else {
             return Self::exactly([NodeRef::in_process()].into());
         };
@@ -88,51 +90,60 @@ impl Targets {
         Self::members(replicas, &Vec::from_iter(members))
     }
 
+    /// The targets among the members of this cluster, if there are any and nothing is worth waiting for.
+    #[inline]
+    pub(super) fn known(call: &OutgoingCall, kind: FanoutKind) -> Option<Self> {
+        let local_node = call.local_node.as_deref().filter(|_| !call.via.is_exclusive())?;
+        let has_picker = matches!(call.targets, TargetFilter::PickPending(_));
+        if has_picker || !local_node.live.has_synced(&local_node.mesh) {
+            return None;
+        }
+
+        let found =
+            Candidates::try_find(local_node, call)?.ok().filter(|found| found.route.is_none())?;
+        let targets = Self::new(local_node, call, kind, &found.nodes);
+        targets.wait_until(local_node, call, kind).is_none().then_some(targets)
+    }
+
     /// Finds the targets. If there are none, `why` has the reason.
     pub(crate) async fn find(
-        local_node: &CallingNode,
-        plan: &mut CallPlan,
+        call: &mut OutgoingCall,
         kind: FanoutKind,
         pick: Option<NodePicker<'_>>,
         search: Search,
     ) -> Self {
-        if let Some(proxy) = plan.via.exclusive(local_node) {
-            let found = match Candidates::check(local_node, plan) {
-                Ok(()) => proxy.find_targets(ProxyCall { local_node, plan }, kind).await,
+        let Some(local_node) = &call.local_node.clone() else {
+            return Self::in_process(&call.targets);
+        };
+        if let Some(proxy) = call.via.exclusive(local_node) {
+            let found = match Candidates::check(local_node, call) {
+                Ok(()) => proxy.find_targets(ProviderQuery { local_node, call }, kind).await,
                 Err(rejected) => Err(rejected),
             };
             return match found {
-                Ok(found) => Self::proxied(plan, found),
-                Err(why) => Self { why: Some(why.into_report(plan)), ..Self::default() },
+                Ok(found) => Self::proxied(call, found),
+                Err(why) => Self { why: Some(why.into_report(call)), ..Self::default() },
             };
         }
-
-        // A proxy is not a replica, so only a call that names clusters (`Stock@hq`) uses the
-        // fallback.
-        if !plan.method.names().0.contains('@') {
-            plan.via.disable_fallback();
-        }
-        // The selector check, the targets and the total must all use the same topology.
-        plan.topology = plan.topology.take().or_else(|| local_node.current_topology());
 
         loop {
             let revision = local_node.live.revision();
             let was_synced = local_node.live.has_synced(&local_node.mesh);
             let found = if search == Search::Wait {
-                Candidates::find(local_node, plan).await
+                Candidates::find(local_node, call).await
             } else {
-                Candidates::find_now(local_node, plan)
+                Candidates::find_now(local_node, call)
             };
             // Candidates with a route belong to the fallback proxy, which leads to other clusters.
             let candidates = match found {
                 Ok(found) if found.route.is_none() => found,
-                Ok(fallback) => return Self::clusters(local_node, plan, fallback),
-                Err(no_candidates) => return Self::none(local_node, plan, kind, no_candidates),
+                Ok(fallback) => return Self::clusters(local_node, call, fallback),
+                Err(no_candidates) => return Self::none(local_node, call, kind, no_candidates),
             };
 
-            let targets = Self::new(local_node, plan, kind, &candidates.nodes);
+            let targets = Self::new(local_node, call, kind, &candidates.nodes);
             let until =
-                targets.wait_until(local_node, plan, kind).filter(|_| search == Search::Wait);
+                targets.wait_until(local_node, call, kind).filter(|_| search == Search::Wait);
             if !was_synced && local_node.live.has_synced(&local_node.mesh) {
                 // The join has completed meanwhile, so the candidates may be from a partial view.
                 continue;
@@ -142,44 +153,44 @@ impl Targets {
                 // Nothing is worth waiting for, so only the `pick` closure can still change the
                 // targets.
                 let Some(pick) = pick else { return targets };
-                return match candidates.pick_targets(local_node, plan, pick) {
+                return match candidates.pick_targets(local_node, call, pick) {
                     Ok(picked) => Self::exactly(picked.nodes),
-                    Err(no_candidates) => Self::none(local_node, plan, kind, no_candidates),
+                    Err(no_candidates) => Self::none(local_node, call, kind, no_candidates),
                 };
             };
 
             if let Err(no_candidates) =
-                Box::pin(wait_for_cluster_change(local_node, plan, revision, until)).await
+                Box::pin(wait_for_cluster_change(local_node, call, revision, until)).await
             {
-                return Self::none(local_node, plan, kind, no_candidates);
+                return Self::none(local_node, call, kind, no_candidates);
             }
-            plan.local = local_node.local_service_for(&plan.method);
+            call.refresh_local();
         }
     }
 
     /// The targets of a call that has found no provider. They still list the missing members.
     fn none(
         local_node: &CallingNode,
-        plan: &CallPlan,
+        call: &OutgoingCall,
         kind: FanoutKind,
         no_candidates: NoCandidates,
     ) -> Self {
-        let why = no_candidates.into_report(plan);
+        let why = no_candidates.into_report(call);
         if why.has_fatal_error() {
             return Self { why: Some(why), ..Self::default() };
         }
-        Self { why: Some(why), ..Self::new(local_node, plan, kind, &Arc::default()) }
+        Self { why: Some(why), ..Self::new(local_node, call, kind, &Arc::default()) }
     }
 
     /// Chooses the targets among the providers that were `found`, and counts the nodes that should
     /// exist.
     fn new(
         local_node: &CallingNode,
-        plan: &CallPlan,
+        call: &OutgoingCall,
         kind: FanoutKind,
         found: &Arc<[NodeRef]>,
     ) -> Self {
-        let selector = match &plan.targets {
+        let selector = match &call.targets {
             TargetFilter::AnyNode => None,
             TargetFilter::Selector(selector) => Some(selector),
             TargetFilter::Among(replicas) => return Self::members(replicas, found),
@@ -188,17 +199,17 @@ impl Targets {
             }
         };
 
-        let roster = CallRoster::get(local_node, plan, selector, found);
-        if let (FanoutKind::Quorum(threshold), Some(history)) = (kind, &plan.history) {
+        let roster = CallRoster::get(local_node, call, selector, found);
+        if let (FanoutKind::Quorum(threshold), Some(history)) = (kind, &call.history) {
             *history.last_quorum.lock() = Some(QuorumUse {
-                method: plan.method.clone(),
+                method: call.method.clone(),
                 roster: Arc::clone(&roster),
                 threshold,
-                at: plan.started,
+                at: call.started,
             });
         }
 
-        let nodes = nodes_to_call(local_node, plan, kind, &roster, found);
+        let nodes = nodes_to_call(local_node, call, kind, &roster, found);
         let missing = Arc::clone(&roster.nodes.missing);
         let (total, unknown_total) = if kind.is_majority() {
             majority_total(local_node, &roster)
@@ -231,29 +242,26 @@ impl Targets {
     }
 
     /// One target per remote cluster, unless the call names a node.
-    fn clusters(local_node: &CallingNode, plan: &mut CallPlan, fallback: Candidates) -> Self {
-        plan.via.route = fallback.route;
-        if let TargetFilter::Node(_) = plan.targets {
-            return Self::exactly(fallback.nodes);
+    fn clusters(local_node: &CallingNode, call: &OutgoingCall, fallback: Candidates) -> Self {
+        if let TargetFilter::Node(_) = call.targets {
+            return Self {
+                routes: Vec::from_iter(fallback.route),
+                ..Self::exactly(fallback.nodes)
+            };
         }
 
-        let proxy = plan.via.fallback(local_node, &local_node.mesh.view());
-        let found = proxy.and_then(|proxy| proxy.known_targets(ProxyCall { local_node, plan }));
-        // The history is kept per node, and would mix up the clusters behind one proxy.
-        plan.history = None;
-        Self::proxied(plan, found.unwrap_or_default())
+        let proxy = call.via.fallback(local_node, &local_node.mesh.view());
+        let found = proxy.and_then(|proxy| proxy.known_targets(ProviderQuery { local_node, call }));
+        Self::proxied(call, found.unwrap_or_default())
     }
 
-    /// The targets that a proxy has found. A route that all of them share is stored in the plan.
-    fn proxied(plan: &mut CallPlan, found: ProxiedTargets) -> Self {
-        let ProxiedTargets { nodes, mut routes, coverage, why } = found;
-        if routes.len() == 1 {
-            plan.via.route = routes.pop();
-        }
+    /// The targets that a proxy has found.
+    fn proxied(call: &OutgoingCall, found: ProxiedTargets) -> Self {
+        let ProxiedTargets { nodes, routes, coverage, why } = found;
 
-        match &plan.targets {
+        match &call.targets {
             TargetFilter::Among(replicas) => {
-                let mut targets = Self { why, ..Self::members(replicas, &nodes) };
+                let mut targets = Self { routes, why, ..Self::members(replicas, &nodes) };
                 // The proxy may know of further nodes behind a member's name.
                 let missing = [&*targets.coverage.missing, &*coverage.missing].concat();
                 targets.coverage.set_missing(missing);
@@ -261,6 +269,25 @@ impl Targets {
             }
             _ => Self { nodes, routes, coverage, why, ..Self::default() },
         }
+    }
+
+    /// The route to the target with this index.
+    pub(crate) fn route(&self, index: usize) -> RouteRef<'_> {
+        self.routes.get(index).or(self.routes.first())
+    }
+
+    /// Fails for an [absent](Self::is_absent) target.
+    pub(super) fn check_present(
+        &self,
+        node: &NodeRef,
+        method: &CalledMethod,
+    ) -> Result<(), CallError> {
+        if !self.is_absent(node) {
+            return Ok(());
+        }
+        let (service, method) = method.names();
+        let problem = format!("{node} is not up, or does not accept calls to this method");
+        Err(CallError::NoProvider(CandidateReport::new(service, method).with_fatal_error(&problem)))
     }
 
     /// Whether this is a member of a replica set that is not eligible.
@@ -281,11 +308,11 @@ impl Targets {
     fn wait_until(
         &self,
         local_node: &CallingNode,
-        plan: &CallPlan,
+        call: &OutgoingCall,
         kind: FanoutKind,
     ) -> Option<Instant> {
-        let deadline = plan.time_budget.deadline();
-        let half_time = plan.started + deadline.saturating_duration_since(plan.started) / 2;
+        let deadline = call.time_budget.deadline();
+        let half_time = || call.started + (deadline - call.started) / 2;
         let roster = self.roster.as_deref();
 
         // A majority has no total until the topologies of the providers have arrived.
@@ -295,15 +322,15 @@ impl Targets {
 
         // `no_wait` concerns only providers. The call still waits to learn of the lost members,
         // because they are part of its result.
-        if plan.wait == ProviderWaitLimit::NoWait {
-            return roster?.settles_at().map(|at| at.min(half_time));
+        if call.wait == ProviderWaitLimit::NoWait {
+            return roster?.settles_at().map(|at| at.min(half_time()));
         }
-        if matches!(plan.targets, TargetFilter::Node(_)) {
+        if matches!(call.targets, TargetFilter::Node(_)) {
             return None;
         }
 
         // With `wait_for_provider`, a quorum that would be rejected waits for more nodes.
-        if plan.wait == ProviderWaitLimit::UntilDeadline
+        if call.wait == ProviderWaitLimit::UntilDeadline
             && let FanoutKind::Quorum(threshold) = kind
             && (self.unknown_total.is_some()
                 || self.quorums(threshold).any(|(live, required)| live < required))
@@ -314,10 +341,10 @@ impl Targets {
         // The call can do without the join and the fetches, so it keeps half of its time.
         let is_joining = !local_node.live.has_synced(&local_node.mesh);
         let join_deadline = is_joining
-            .then(|| local_node.live.joined_at().unwrap_or(plan.started) + self.join_timeout());
+            .then(|| local_node.live.joined_at().unwrap_or(call.started) + self.join_timeout());
         // The later of the two times. `None` is less than any `Some`, so either one is enough.
         let until = roster.and_then(CallRoster::settles_at).max(join_deadline)?;
-        Some(until.min(half_time))
+        Some(until.min(half_time()))
     }
 
     /// How long the call may wait for this node's join, which could reveal further targets.
@@ -334,7 +361,7 @@ impl Targets {
 /// that have no vote.
 fn nodes_to_call(
     local_node: &CallingNode,
-    plan: &CallPlan,
+    call: &OutgoingCall,
     kind: FanoutKind,
     roster: &CallRoster,
     found: &Arc<[NodeRef]>,
@@ -343,7 +370,7 @@ fn nodes_to_call(
     let is_declared = |node: &NodeRef| roster.declares(&node.name);
     match kind {
         // A name has one vote, even while a restarted node and its predecessor are both listed.
-        FanoutKind::Quorum(_) if plan.topology.is_some() || kind.is_majority() => {
+        FanoutKind::Quorum(_) if call.topology.is_some() || kind.is_majority() => {
             one_per_name(mesh, &roster.nodes.voters)
         }
         FanoutKind::Quorum(_) => one_per_name(mesh, found),
@@ -385,14 +412,14 @@ fn majority_total(local_node: &CallingNode, roster: &CallRoster) -> (usize, Opti
 /// Waits until the cluster has changed since `revision`, but not beyond `until`.
 pub(super) async fn wait_for_cluster_change(
     local_node: &CallingNode,
-    plan: &CallPlan,
+    call: &OutgoingCall,
     revision: u64,
     until: Instant,
 ) -> Result<(), NoCandidates> {
     let mut joining = local_node.mesh.joining();
     tokio::select! {
         biased;
-        () = cancelled(plan.cancellation.as_ref()) => return Err(NoCandidates::Cancelled),
+        () = cancelled(call.cancellation.as_ref()) => return Err(NoCandidates::Cancelled),
         () = local_node.live.changed_since(revision) => {}
         Ok(()) = joining.changed() => {}
         () = sleep_until(until) => {}

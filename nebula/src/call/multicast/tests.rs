@@ -90,7 +90,7 @@ async fn call(targets: [Target; 2]) -> Box<FanoutCall> {
         let mut spec = CallSpec::new(&client, method());
         spec.options.timeout = Some(timeout);
 
-        let part = PreparedCall::new(spec, new_payload(), new_payload, FanoutKind::All).await;
+        let part = PreparedCall::new(&mut spec, new_payload(), new_payload, FanoutKind::All).await;
         parts.push((NodeRef::in_process(), part));
     }
     PreparedCall::merge(parts, method()).call

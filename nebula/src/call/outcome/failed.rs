@@ -28,6 +28,9 @@ pub(crate) struct FailedAttempt {
     pub(crate) time_budget: DeadlineBudget,
     /// Input to the retry rule. `None` if the call fails even when other candidates remain.
     pub(crate) retry: Option<RetryInfo>,
+    /// For a forwarded call: the error and the headers of the response, as they have arrived.
+    #[cfg_attr(not(any(feature = "bridges", feature = "fleets")), allow(dead_code))]
+    pub(crate) response: Option<(RpcError, rpc::Headers)>,
     error: MakeCallError,
 }
 
@@ -71,7 +74,7 @@ impl FailedAttempt {
         let (outcome, error) = classify(failure, context);
         let ending = Ending { phase, outcome, executed };
         let attempt = Attempt::finished(&context.node, context.path, context.elapsed, ending);
-        Box::new(Self { attempt, time_budget: context.time_budget, retry, error })
+        Box::new(Self { attempt, time_budget: context.time_budget, retry, response: None, error })
     }
 
     /// An attempt whose reply matched `failover_if`. Like a rejection, it costs no retry.
@@ -84,7 +87,13 @@ impl FailedAttempt {
         };
         let retry =
             Some(RetryInfo { is_rejected: true, ..RetryInfo::new(rpc::Executed::No, false) });
-        Box::new(Self { attempt, time_budget, retry, error: from_log(CallError::Disconnected) })
+        Box::new(Self {
+            attempt,
+            time_budget,
+            retry,
+            response: None,
+            error: from_log(CallError::Disconnected),
+        })
     }
 
     /// Whether the method has run to an end that no retry may follow, such as a panic.

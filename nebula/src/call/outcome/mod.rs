@@ -5,5 +5,4 @@
 
 pub(crate) mod counters;
 pub(crate) mod failed;
-pub(crate) mod statistics;
 mod status;

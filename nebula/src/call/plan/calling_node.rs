@@ -21,12 +21,10 @@ use tokio::time::Instant;
 use crate::call::background::BackgroundCalls;
 use crate::call::background::straggler_budget::StragglerBudget;
 use crate::call::encoding::signature_change::SignatureChanges;
-use crate::call::error::CallError;
 use crate::call::intercept::InterceptorChain;
 use crate::call::method::CalledMethod;
 use crate::call::plan::credits::Windows;
 use crate::call::plan::history::MethodHistories;
-use crate::call::plan::observe::outcome_of_error;
 use crate::call::plan::proxy::Proxies;
 use crate::call::plan::routing::RoutingTable;
 use crate::call::providers::provider_cache::ProviderCache;
@@ -116,13 +114,6 @@ impl AsRef<BackgroundCalls> for CallingNode {
 }
 
 impl CallingNode {
-    /// Adds a failed call to the node's failed-call log, for operators.
-    #[cold]
-    pub(crate) fn log_failure(&self, method: &CalledMethod, error: &CallError) {
-        let (service, name) = method.names();
-        self.work.calls.log_failure(service, name, outcome_of_error(error), error);
-    }
-
     pub(crate) fn id(&self) -> NodeId {
         self.caller.id
     }

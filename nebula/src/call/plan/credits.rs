@@ -22,7 +22,7 @@ use tokio_util::sync::CancellationToken;
 use crate::call::error::CallError;
 use crate::call::error::attempt_log::AttemptLog;
 use crate::call::method::CalledMethod;
-use crate::call::plan::CallPlan;
+use crate::call::plan::outgoing::OutgoingCall;
 use crate::call::plan::spec::CallSpec;
 use crate::call::plan::start::DeadlineMargin;
 use crate::contract::context::Context;
@@ -68,6 +68,8 @@ struct State {
     answered_at: Option<Instant>,
     failures: u32,
     is_stalled: bool,
+    /// Whether a cast may be waiting for `returned`.
+    is_watched: bool,
     /// The headers of a cast that has no others.
     headers: Option<(CastTerms, Headers)>,
 }
@@ -95,8 +97,8 @@ pub(crate) fn flow_of(method: &CalledMethod, policy: Policy) -> u64 {
 }
 
 impl Windows {
-    pub(crate) fn of_provider(&self, plan: &CallPlan, provider: NodeId) -> Arc<Window> {
-        self.get(flow_of(&plan.method, plan.policy), Some(provider), 1)
+    pub(crate) fn of_provider(&self, call: &OutgoingCall, provider: NodeId) -> Arc<Window> {
+        self.get(flow_of(&call.method, call.policy), Some(provider), 1)
     }
 
     /// Returns a window, which has this `size` if it is new.
@@ -188,7 +190,12 @@ impl Window {
     /// Waits until the window may have a credit.
     pub(crate) async fn wait_while_full(&self) {
         let returned = self.returned.notified();
-        if self.state.lock().is_full() {
+        let is_full = {
+            let mut state = self.state.lock();
+            state.is_watched |= state.is_full();
+            state.is_full()
+        };
+        if is_full {
             returned.await;
         }
     }
@@ -225,8 +232,10 @@ impl Drop for Credit {
             }
             None => {}
         }
-        drop(state);
-        self.window.returned.notify_waiters();
+        if std::mem::take(&mut state.is_watched) {
+            drop(state);
+            self.window.returned.notify_waiters();
+        }
     }
 }
 

@@ -66,9 +66,21 @@ impl MethodHistories {
     }
 
     fn create(&self, names: (&str, &str), is_typed: bool) -> Arc<MethodHistory> {
+        self.with_statistics(
+            names,
+            self.work.calls.get(names.0, names.1, is_typed, &self.local_node),
+        )
+    }
+
+    /// Returns a new history. Forwarded calls have no `statistics`, because their callers count them.
+    pub(crate) fn with_statistics(
+        &self,
+        names: (&str, &str),
+        statistics: Option<Arc<MethodStatistics>>,
+    ) -> Arc<MethodHistory> {
         Arc::new(MethodHistory {
             router: self.routers.get(names.0, names.1),
-            statistics: self.work.calls.get(names.0, names.1, is_typed, &self.local_node),
+            statistics,
             latency: MethodLatency::default(),
             rosters: RosterCache::default(),
             multicast_meter: OnceLock::new(),

@@ -6,7 +6,7 @@ use crate::call::error::CallError;
 use crate::call::error::attempt::{Attempt, Ending, Executed, Outcome, Phase};
 use crate::call::error::attempt_log::AttemptLog;
 use crate::call::error::candidate_report::CandidateReport;
-use crate::call::plan::CallPlan;
+use crate::call::plan::outgoing::OutgoingCall;
 use crate::call::reply::NodeRef;
 use crate::cluster::logic::snapshot::Path;
 use crate::contract::info::method::SignatureKey;
@@ -26,21 +26,21 @@ pub(crate) enum NoCandidates {
 
 impl NoCandidates {
     /// Returns the candidate report, in which an incompatible node is one reason among others.
-    pub(crate) fn into_report(self, plan: &CallPlan) -> CandidateReport {
+    pub(crate) fn into_report(self, call: &OutgoingCall) -> CandidateReport {
         match self {
             Self::Transient(report) | Self::Final(report) => report,
             Self::Cancelled => {
-                plan.empty_report().with_fatal_error("the call was cancelled before it was sent")
+                call.empty_report().with_fatal_error("the call was cancelled before it was sent")
             }
             Self::Incompatible(_, theirs) => {
                 let reason = format!("serves only signature {theirs} of the method");
-                plan.empty_report().node("every node", &reason)
+                call.empty_report().node("every node", &reason)
             }
         }
     }
 
     /// Returns the call's final error. `log` holds the earlier attempts.
-    pub(crate) fn into_call_error(self, plan: &CallPlan, mut log: AttemptLog) -> CallError {
+    pub(crate) fn into_call_error(self, call: &OutgoingCall, mut log: AttemptLog) -> CallError {
         let is_rejection = |attempt: &Attempt| {
             matches!(attempt.outcome, Outcome::Draining | Outcome::NotServed | Outcome::Overloaded)
         };
@@ -57,7 +57,7 @@ impl NoCandidates {
                     executed: Executed::No,
                 };
                 log.push(Attempt::finished(&node, Path::Direct, Duration::ZERO, ending));
-                let ours = SignatureKey::from_bytes(plan.key.unwrap_or_default());
+                let ours = SignatureKey::from_bytes(call.key.unwrap_or_default());
                 CallError::Incompatible { ours, theirs, log }
             }
         }

@@ -187,22 +187,26 @@ pub(crate) fn is_observed() -> bool {
 }
 
 /// Creates the span of a multicast call or a cast, if the call is observed.
+#[inline]
 pub(crate) fn observe_call(
     call: &mut CallSpec<'_>,
     payload: &mut dyn CallPayload,
     kind: &'static str,
-) -> Option<CallObservers> {
-    if is_observed() { CallObservers::new(call, payload, kind) } else { None }
+) -> Option<Box<CallObservers>> {
+    if is_observed() { CallObservers::new(call, payload, kind).map(Box::new) } else { None }
 }
 
 /// Polls `future` to completion, inside the span if there is one.
 pub(crate) async fn in_span<T>(
-    span: Option<&mut CallObservers>,
+    mut span: Option<&mut CallObservers>,
     future: impl Future<Output = T>,
 ) -> T {
-    let Some(span) = span else { return future.await };
     let mut future = pin!(future);
-    poll_fn(|cx| span.poll(|| future.as_mut().poll(cx))).await
+    poll_fn(|cx| match &mut span {
+        Some(span) => span.poll(|| future.as_mut().poll(cx)),
+        None => future.as_mut().poll(cx),
+    })
+    .await
 }
 
 /// Records an attempt on the named node for the call that is currently being polled.

@@ -19,9 +19,9 @@ use crate::call::encoding::NegotiatedEncoding;
 use crate::call::error::CallError;
 use crate::call::error::candidate_report::CandidateReport;
 use crate::call::method::CalledMethod;
-use crate::call::plan::CallPlan;
 use crate::call::plan::calling_node::CallingNode;
 use crate::call::plan::no_candidates::NoCandidates;
+use crate::call::plan::outgoing::OutgoingCall;
 use crate::call::quorum::fanout::FanoutKind;
 use crate::call::reply::{Coverage, NodeRef};
 use crate::contract::fields::CallHints;
@@ -49,39 +49,43 @@ pub(crate) trait Proxy: Send + Sync {
 
     /// Returns the candidates that are known without asking another node. `None` if a fallback has
     /// none, or if an exclusive proxy must ask.
-    fn known(&self, call: ProxyCall<'_>, view: &View) -> Option<Result<Proxied, NoCandidates>>;
+    fn known(&self, query: ProviderQuery<'_>, view: &View)
+    -> Option<Result<Proxied, NoCandidates>>;
 
     /// Whether a fallback has candidates that are only unresponsive, and may return at any moment.
-    fn expects_candidates(&self, _: &CallPlan, _: &View) -> bool {
+    fn expects_candidates(&self, _: &OutgoingCall, _: &View) -> bool {
         false
     }
 
     /// Asks for the candidates of a unicast call, within its deadline.
-    fn find<'a>(&'a self, call: ProxyCall<'a>) -> BoxFuture<'a, Result<Proxied, NoCandidates>> {
-        let found = self.known(call, &call.local_node.mesh.view());
-        let found = found.unwrap_or_else(|| Err(NoCandidates::Transient(self.report(call.plan))));
+    fn find<'a>(
+        &'a self,
+        query: ProviderQuery<'a>,
+    ) -> BoxFuture<'a, Result<Proxied, NoCandidates>> {
+        let found = self.known(query, &query.local_node.mesh.view());
+        let found = found.unwrap_or_else(|| Err(NoCandidates::Transient(self.report(query.call))));
         Box::pin(std::future::ready(found))
     }
 
     /// Returns the targets of a multicast call that are known without asking another node.
-    fn known_targets(&self, _: ProxyCall<'_>) -> Option<ProxiedTargets> {
+    fn known_targets(&self, _: ProviderQuery<'_>) -> Option<ProxiedTargets> {
         None
     }
 
     /// Asks for the targets of a multicast call, within its deadline.
     fn find_targets<'a>(
         &'a self,
-        call: ProxyCall<'a>,
+        query: ProviderQuery<'a>,
         _: FanoutKind,
     ) -> BoxFuture<'a, Result<ProxiedTargets, NoCandidates>> {
-        let found = self.known_targets(call);
-        let found = found.ok_or_else(|| NoCandidates::Final(self.report(call.plan)));
+        let found = self.known_targets(query);
+        let found = found.ok_or_else(|| NoCandidates::Final(self.report(query.call)));
         Box::pin(std::future::ready(found))
     }
 
     /// Explains why no candidate is known without asking.
-    fn report(&self, plan: &CallPlan) -> CandidateReport {
-        plan.empty_report()
+    fn report(&self, call: &OutgoingCall) -> CandidateReport {
+        call.empty_report()
     }
 
     /// Whether a call to this service would leave the cluster, whose selectors then do not apply.
@@ -99,7 +103,7 @@ pub(crate) trait Proxy: Send + Sync {
     /// call would not choose it.
     fn describe(
         &self,
-        _: ProxyCall<'_>,
+        _: ProviderQuery<'_>,
         _: &View,
         _: &NodeRecord,
     ) -> Option<(String, Option<String>)> {
@@ -128,9 +132,18 @@ pub(crate) trait Proxy: Send + Sync {
 
 /// Prepares the requests to the candidates that a proxy has found.
 pub(crate) trait ProxyRoute: Debug + Send + Sync {
-    /// If the candidates are the proxy's own nodes, which choose the provider: the wire id under
-    /// which they accept the method.
-    fn forwarded_id(&self) -> Option<u64> {
+    /// Whether the candidates are the proxy's own nodes, which choose the provider.
+    fn chooses_provider(&self) -> bool {
+        false
+    }
+
+    /// The wire id under which a candidate accepts the method, unless that is the method's own.
+    fn wire_id(&self, _: &NodeId) -> Option<u64> {
+        None
+    }
+
+    /// If some candidates are preferred: the distance of each from that preference, by index.
+    fn preferences(&self) -> Option<&[u8]> {
         None
     }
 
@@ -162,7 +175,7 @@ pub(crate) trait ProxyRoute: Debug + Send + Sync {
     /// Adds the fields that the proxy needs.
     fn add_fields(
         &self,
-        _: &CallPlan,
+        _: &OutgoingCall,
         _: NegotiatedEncoding,
         _: CallHints,
         _: &mut Headers,
@@ -179,7 +192,7 @@ pub(crate) trait ProxyRoute: Debug + Send + Sync {
     fn invalidate(&self) {}
 
     /// Whether the candidates are all providers that should exist, as far as the proxy knows.
-    fn is_complete(&self, _: &CallPlan) -> bool {
+    fn is_complete(&self, _: &OutgoingCall) -> bool {
         true
     }
 
@@ -191,7 +204,7 @@ pub(crate) trait ProxyRoute: Debug + Send + Sync {
     }
 
     /// Rejects an attempt on a gap, or on a provider that must be relocated first.
-    fn check(&self, _: &CallPlan, _: &NodeRef, _: Launch) -> Result<(), CallError> {
+    fn check(&self, _: &OutgoingCall, _: &NodeRef, _: Launch) -> Result<(), CallError> {
         Ok(())
     }
 
@@ -199,17 +212,21 @@ pub(crate) trait ProxyRoute: Debug + Send + Sync {
     fn relocate(
         self: Arc<Self>,
         _: Arc<CallingNode>,
-        _: &CallPlan,
+        _: &OutgoingCall,
         _: &NodeRef,
     ) -> Option<BoxFuture<'static, Option<Relocated>>> {
         None
     }
 }
 
+/// The route to a candidate. `None` for a member of this cluster.
+pub(crate) type RouteRef<'a> = Option<&'a Arc<dyn ProxyRoute>>;
+
+/// Finds the nodes to which a call may be sent.
 #[derive(Clone, Copy)]
-pub(crate) struct ProxyCall<'a> {
+pub(crate) struct ProviderQuery<'a> {
     pub(crate) local_node: &'a CallingNode,
-    pub(crate) plan: &'a CallPlan,
+    pub(crate) call: &'a OutgoingCall,
 }
 
 /// Candidates, sorted by name or in the order of the call's replica set.
@@ -264,15 +281,11 @@ pub(crate) enum Dispatch {
 /// The proxies of a node.
 pub(crate) type Proxies = Arc<[Box<dyn Proxy>]>;
 
-/// Whether and how one call uses a proxy.
-#[derive(Clone, Debug, Default)]
+/// The proxy that one call may use.
+#[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Via {
     /// The index of the proxy among those of the node.
     proxy: Option<(u8, Role)>,
-    /// The route to the current candidates, unless they are members.
-    pub(crate) route: Option<Arc<dyn ProxyRoute>>,
-    /// A node was lost, so the proxy should ping the providers that it lists.
-    pub(crate) needs_ping: bool,
 }
 
 impl Via {
@@ -294,40 +307,29 @@ impl Via {
     }
 
     #[inline]
-    pub(crate) fn has_fallback(&self) -> bool {
+    pub(crate) fn has_fallback(self) -> bool {
         matches!(self.proxy, Some((_, Role::Fallback)))
     }
 
     #[inline]
-    pub(crate) fn is_exclusive(&self) -> bool {
+    pub(crate) fn is_exclusive(self) -> bool {
         matches!(self.proxy, Some((_, Role::Exclusive { .. })))
     }
 
     #[inline]
-    pub(crate) fn has_numerous_providers(&self) -> bool {
+    pub(crate) fn has_numerous_providers(self) -> bool {
         matches!(self.proxy, Some((_, Role::Exclusive { is_numerous: true })))
     }
 
-    /// Whether the current candidates choose the provider themselves.
     #[inline]
-    pub(crate) fn is_forwarded(&self) -> bool {
-        self.route.as_ref().is_some_and(|route| route.forwarded_id().is_some())
-    }
-
-    #[inline]
-    pub(crate) fn provider(&self, node: &NodeId) -> Option<ProxiedProvider> {
-        self.route.as_ref()?.provider(node)
-    }
-
-    #[inline]
-    pub(crate) fn exclusive<'n>(&self, local_node: &'n CallingNode) -> Option<&'n dyn Proxy> {
+    pub(crate) fn exclusive(self, local_node: &CallingNode) -> Option<&dyn Proxy> {
         self.is_exclusive().then(|| self.proxy(local_node))?
     }
 
     /// The fallback, if it is present in this view.
     #[inline]
     pub(crate) fn fallback<'n>(
-        &self,
+        self,
         local_node: &'n CallingNode,
         view: &View,
     ) -> Option<&'n dyn Proxy> {
@@ -335,7 +337,7 @@ impl Via {
     }
 
     #[inline]
-    fn proxy<'n>(&self, local_node: &'n CallingNode) -> Option<&'n dyn Proxy> {
+    fn proxy(self, local_node: &CallingNode) -> Option<&dyn Proxy> {
         Some(&**local_node.proxies.get(usize::from(self.proxy?.0))?)
     }
 }

@@ -21,7 +21,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::call::method::CalledMethod;
 use crate::call::plan::calling_node::CallingNode;
-use crate::call::plan::{CallPlan, TargetFilter};
+use crate::call::plan::outgoing::{OutgoingCall, TargetFilter};
 use crate::call::quorum::fanout::QuorumRule;
 use crate::call::reply::NodeRef;
 use crate::call::reply::topology_mismatch::TopologyMismatch;
@@ -81,13 +81,13 @@ impl CallRoster {
     /// Returns the roster for these providers, and starts to fetch what it lacks.
     pub(crate) fn get(
         local_node: &CallingNode,
-        plan: &CallPlan,
+        call: &OutgoingCall,
         selector: Option<&Selector>,
         providers: &Arc<[NodeRef]>,
     ) -> Arc<Self> {
         let revision = local_node.live.revision();
-        let version = (revision, plan.topology.as_ref().map(|ours| ours.hash));
-        let cache = plan.history.as_ref().map(|history| &history.rosters.0);
+        let version = (revision, call.topology.as_ref().map(|ours| ours.hash));
+        let cache = call.history.as_ref().map(|history| &history.rosters.0);
         let is_current = |roster: &&Arc<Self>| {
             roster.version == version
                 && roster.selector.as_ref() == selector
@@ -98,8 +98,8 @@ impl CallRoster {
             return roster;
         }
 
-        let ours = plan.topology.as_deref();
-        let (service, method) = plan.method.names();
+        let ours = call.topology.as_deref();
+        let (service, method) = call.method.names();
         let roster = Self::new(local_node, service, method, selector, ours, providers, revision);
         let roster = Arc::new(roster);
 
@@ -116,15 +116,15 @@ impl CallRoster {
     /// nodes itself or leaves the cluster.
     pub(crate) fn for_unicast(
         local_node: &CallingNode,
-        plan: &CallPlan,
+        call: &OutgoingCall,
         candidates: &Arc<[NodeRef]>,
     ) -> Option<Arc<Self>> {
         let applies = matches!(
-            plan.targets,
+            call.targets,
             TargetFilter::AnyNode | TargetFilter::Selector(_) | TargetFilter::PickPending(_)
-        ) && !plan.via.is_exclusive()
-            && plan.method.is_global();
-        applies.then(|| Self::get(local_node, plan, plan.targets.selector(), candidates))
+        ) && !call.via.is_exclusive()
+            && call.method.is_global();
+        applies.then(|| Self::get(local_node, call, call.targets.selector(), candidates))
     }
 
     /// Returns the roster of a service with these providers, and starts to fetch what it lacks.

@@ -13,8 +13,8 @@ use crate::call::options::picker::NodePicker;
 use crate::call::options::replicas::{FailoverPredicate, ReplicaSet};
 use crate::call::options::target::{FixedTarget, Target};
 use crate::call::options::{Options, RareOptions};
-use crate::call::outcome::statistics::CallRecorder;
 use crate::call::plan::calling_node::CallingNode;
+use crate::call::plan::recorder::CallRecorder;
 use crate::call::plan::state::{ClientState, MethodDefaults};
 use crate::call::quorum::fanout::FanoutKind;
 use crate::cluster::{Selector, VersionRequirement};
@@ -57,28 +57,28 @@ pub(crate) struct CallSpec<'a> {
 impl<'a> CallSpec<'a> {
     /// Records a failure before the first attempt in the node's failed-call log, for operators.
     pub(crate) fn record_failure(&self, error: &CallError) {
-        if let Some(local_node) = self.client_state.backend.node() {
-            local_node.log_failure(&self.method, error);
-        }
-        // A call that is cancelled or expired before it begins says nothing about its method.
-        let is_cancelled_or_expired =
-            matches!(error, CallError::Cancelled(_) | CallError::Deadline(_));
         let now = Instant::now();
-        if let Some(recorder) = self.recorder(now, now).filter(|_| !is_cancelled_or_expired) {
-            recorder.failed(error);
-        }
+        let mut recorder = self.recorder(now, now);
+
+        // A call that is cancelled or expired before it begins says nothing about its method.
+        recorder
+            .statistics
+            .take_if(|_| matches!(error, CallError::Cancelled(_) | CallError::Deadline(_)));
+        recorder.failed(error);
     }
 
-    /// Returns the recorder for a call that ends in its first poll, if the call is counted.
-    pub(crate) fn recorder(&self, started: Instant, deadline: Instant) -> Option<CallRecorder<'a>> {
-        let statistics = self.defaults().history.as_ref()?.statistics.as_deref()?;
-        Some(CallRecorder {
-            statistics,
+    /// Returns the recorder for a call that needs no plan.
+    pub(crate) fn recorder(&self, started: Instant, deadline: Instant) -> CallRecorder<'_> {
+        let history = self.defaults().history.as_ref();
+        CallRecorder {
+            local_node: self.client_state.backend.node().map(Arc::as_ref),
+            method: &self.method,
+            statistics: history.and_then(|history| history.statistics.as_deref()),
             is_per_node: true,
             origin: current_service(),
             started,
             deadline,
-        })
+        }
     }
 
     #[inline(always)]

@@ -4,8 +4,8 @@
 //! detection: it *ejects* a failing node, which is then tried last for a while. An attempt gets a
 //! `Ticket` from `Router::begin`, and hands it to `Router::end` together with its outcome.
 
+use std::ops::Range;
 use std::sync::Arc;
-use std::time::Duration;
 
 use macula::identity::NodeId;
 use macula::rpc::{Headers, Phase};
@@ -31,8 +31,8 @@ pub(crate) struct TrackedAttempt {
     pub(crate) deadline: Option<Instant>,
     /// `Inconclusive` until it is set.
     pub(crate) outcome: Outcome,
-    /// The deadline of the handler that is waiting for the stream's next item.
-    pub(crate) reader_deadline: Option<Instant>,
+    /// Set while a reader with a timeout waits for the stream's next item: the span of that timeout.
+    pub(crate) reader_wait: Option<Range<Instant>>,
 }
 
 impl TrackedAttempt {
@@ -40,7 +40,7 @@ impl TrackedAttempt {
     pub(crate) fn new(router: &Arc<Router>, node: NodeRef, ticket: Ticket) -> Self {
         let router = Arc::clone(router);
         let outcome = Outcome::Inconclusive;
-        Self { router, node, ticket, deadline: None, outcome, reader_deadline: None }
+        Self { router, node, ticket, deadline: None, outcome, reader_wait: None }
     }
 
     /// Begins to track a local attempt, if another node could take the calls of `method`. Calls
@@ -61,7 +61,7 @@ impl TrackedAttempt {
     pub(crate) fn set(&mut self, outcome: Outcome, deadline: Option<Instant>) {
         self.outcome = outcome;
         self.deadline = deadline;
-        self.reader_deadline = None;
+        self.reader_wait = None;
     }
 }
 
@@ -69,8 +69,8 @@ impl Drop for TrackedAttempt {
     fn drop(&mut self) {
         // A handler that times out while it waits for an item simply drops the stream. That counts
         // as a timeout of the stream's node.
-        if self.reader_deadline.is_some_and(|at| has_timed_out(at, at - self.ticket.began)) {
-            self.set(Outcome::TimedOut, self.reader_deadline);
+        if let Some(wait) = self.reader_wait.take().filter(has_timed_out) {
+            self.set(Outcome::TimedOut, Some(wait.end));
         }
 
         let deadline = self.deadline.unwrap_or_else(Instant::now);
@@ -78,11 +78,11 @@ impl Drop for TrackedAttempt {
     }
 }
 
-/// Whether a wait that is dropped now has used up at least 95 % of its `timeout`. The margin is
+/// Whether a wait that is dropped now has used up at least 95 % of its time. The margin is
 /// needed because a remote caller that times out cancels its call, and that cancellation may arrive
-/// just before the `deadline` here.
-pub(crate) fn has_timed_out(deadline: Instant, timeout: Duration) -> bool {
-    deadline.saturating_duration_since(Instant::now()) <= timeout / 20
+/// just before the deadline here.
+pub(crate) fn has_timed_out(wait: &Range<Instant>) -> bool {
+    wait.end - Instant::now() <= (wait.end - wait.start) / 20
 }
 
 /// Whether another node serves the method.
@@ -108,7 +108,7 @@ pub(crate) fn report(
 }
 
 #[cold]
-pub(crate) fn log(router: &Router, NodeRef { id: node, name }: &NodeRef, change: HealthChange) {
+fn log(router: &Router, NodeRef { id: node, name }: &NodeRef, change: HealthChange) {
     let name = Safe(name);
     let service = Safe(router.service_name());
     match change {

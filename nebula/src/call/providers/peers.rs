@@ -1,6 +1,5 @@
 //! Does the I/O for the sans-I/O [routing engine](crate::call::routing): reads the state of peers from
-//! the mesh, and runs the pings and timers of a [`Race`]. The drivers of unicast calls and of
-//! forwarded calls share it.
+//! the mesh, and runs the pings and timers of a [`Race`].
 //!
 //! A race decides when a call starts an attempt. An attempt is *stalled* if its node is
 //! unresponsive, and a *rival* is a candidate for a second attempt alongside it. In several states the

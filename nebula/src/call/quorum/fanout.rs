@@ -98,6 +98,15 @@ struct QuorumSet {
     timed_out: usize,
 }
 
+#[derive(Clone, Copy, Debug)]
+enum Position {
+    Pending,
+    /// An index into `successes`.
+    Vote(usize),
+    /// An index into `non_votes`.
+    NonVote(usize),
+}
+
 /// The state of `.all()`, `.first()` or `.quorum(..)`.
 #[derive(Debug)]
 #[cfg_attr(test, derive(Clone))]
@@ -108,15 +117,15 @@ pub(crate) struct FanoutMachine<T, E> {
     /// Empty unless the quorum is joint.
     sets: Vec<QuorumSet>,
     /// The total and the missing nodes, which are only copied into the result.
-    coverage: Coverage,
-    /// Whether each target has a result, by index.
-    answered: Vec<bool>,
+    pub(crate) coverage: Coverage,
+    /// Where the result of each target is, by index.
+    positions: Vec<Position>,
     /// The number of targets without a result.
     outstanding: usize,
-    /// The results that count towards `required`, with the target's index, in arrival order.
-    successes: Vec<(usize, Reply<T>)>,
-    /// The other results, in the same form. `.all()` counts no votes, so all its results are here.
-    non_votes: Vec<(usize, Entry<T, E>)>,
+    /// The results that count towards `required`, in arrival order.
+    successes: Vec<Reply<T>>,
+    /// The other results, in the same order. `.all()` counts no votes, so all its results are here.
+    non_votes: Vec<Entry<T, E>>,
     reply_headers: ReplyHeadersByNode,
     decision: Option<FanoutDecision>,
     /// Whether the deadline of the whole call has passed.
@@ -138,7 +147,7 @@ impl<T, E> FanoutMachine<T, E> {
 
         let capacity = required.unwrap_or(0).min(targets.len());
         Self {
-            answered: vec![false; targets.len()],
+            positions: vec![Position::Pending; targets.len()],
             outstanding: targets.len(),
             non_votes: Vec::with_capacity(if required.is_none() { targets.len() } else { 0 }),
             targets,
@@ -189,19 +198,10 @@ impl<T, E> FanoutMachine<T, E> {
         }
     }
 
-    pub(crate) fn with_coverage(self, coverage: Coverage) -> Self {
-        Self { coverage, ..self }
-    }
-
     /// Also requires this many successes among `members`, which are sorted indices of targets.
     pub(crate) fn require_among(&mut self, members: Vec<usize>, required: usize) {
         let outstanding = members.len();
         self.sets.push(QuorumSet { members, needed: required, outstanding, timed_out: 0 });
-    }
-
-    /// Whether every target has a result.
-    pub(crate) fn is_complete(&self) -> bool {
-        self.outstanding == 0
     }
 
     /// The least number of further results that can complete the call.
@@ -257,14 +257,11 @@ impl<T, E> FanoutMachine<T, E> {
 
     fn record_result(&mut self, target_result: TargetResult<T, E>, is_accepted: bool) {
         let TargetResult { index, result, elapsed, headers } = target_result;
-        let (Some(answered), Some(node)) = (self.answered.get_mut(index), self.targets.get(index))
+        let (Some(position @ Position::Pending), Some(node)) =
+            (self.positions.get_mut(index), self.targets.get(index))
         else {
             return;
         };
-        if *answered {
-            return;
-        }
-        *answered = true;
 
         for set in self.sets.iter_mut().filter(|set| set.members.binary_search(&index).is_ok()) {
             set.outstanding -= 1;
@@ -276,9 +273,13 @@ impl<T, E> FanoutMachine<T, E> {
         self.reply_headers.put(node.id, headers);
         match result {
             Ok(value) if is_accepted && self.required.is_some() => {
-                self.successes.push((index, Reply { node, value, elapsed }));
+                *position = Position::Vote(self.successes.len());
+                self.successes.push(Reply { node, value, elapsed });
             }
-            result => self.non_votes.push((index, Entry { node, result, elapsed })),
+            result => {
+                *position = Position::NonVote(self.non_votes.len());
+                self.non_votes.push(Entry { node, result, elapsed });
+            }
         }
         self.outstanding -= 1;
     }
@@ -288,18 +289,12 @@ impl<T, E> FanoutMachine<T, E> {
         self.is_expired = true;
     }
 
-    /// Drains the results of `all` so far, in arrival order.
-    pub(crate) fn drain(&mut self) -> impl Iterator<Item = Entry<T, E>> {
-        self.non_votes.drain(..).map(|(_, entry)| entry)
-    }
-
-    /// Returns one entry for each target that was not drained, in target order. A target that has
-    /// not replied gets `Deadline`, or `Cancelled` if the decision came first, with its attempts
-    /// from `log`. `elapsed` is the duration of the whole call.
+    /// Returns one entry for each target, in target order. A target that has not replied gets
+    /// `Deadline`, or `Cancelled` if the decision came first, with its time and its attempts from
+    /// `unanswered`.
     pub(crate) fn into_replies(
         self,
-        elapsed: Duration,
-        mut log: impl FnMut(usize, &NodeRef) -> AttemptLog,
+        mut unanswered: impl FnMut(usize, &NodeRef) -> (Duration, AttemptLog),
     ) -> Replies<T, E> {
         let successes = self.successes.len();
         let tally = self.required.map(|required| QuorumTally { required, successes });
@@ -307,15 +302,34 @@ impl<T, E> FanoutMachine<T, E> {
             if self.decision.is_some() { CallError::Cancelled } else { CallError::Deadline };
 
         let mut entries = self.non_votes;
-        entries.extend(self.successes.into_iter().map(|(index, reply)| (index, reply.into())));
-        for (index, (node, answered)) in self.targets.iter().zip(self.answered).enumerate() {
-            if !answered {
-                let result = Err(unanswered_error(log(index, node)));
-                entries.push((index, Entry { node: node.clone(), result, elapsed }));
+        let first_vote = entries.len();
+        entries.extend(self.successes.into_iter().map(Entry::from));
+
+        // Swaps each entry into place. One that an earlier swap has moved is where that swap has
+        // taken its own entry from.
+        let mut positions = self.positions;
+        for (index, node) in self.targets.iter().enumerate() {
+            let mut at = match positions[index] {
+                Position::NonVote(at) => at,
+                Position::Vote(at) => first_vote + at,
+                Position::Pending => {
+                    let (elapsed, log) = unanswered(index, node);
+                    entries.push(Entry {
+                        node: node.clone(),
+                        result: Err(unanswered_error(log)),
+                        elapsed,
+                    });
+                    entries.len() - 1
+                }
+            };
+            while let Some(&Position::NonVote(moved_to)) = positions[..index].get(at) {
+                at = moved_to;
             }
+            if at != index {
+                entries.swap(index, at);
+            }
+            positions[index] = Position::NonVote(at);
         }
-        entries.sort_unstable_by_key(|(index, _)| *index);
-        let entries = entries.into_iter().map(|(_, entry)| entry).collect();
 
         let mut replies = Replies::new(entries, tally);
         replies.coverage = self.coverage;
@@ -326,12 +340,11 @@ impl<T, E> FanoutMachine<T, E> {
     /// Returns the success of `first`, or else [the entries](Self::into_replies).
     pub(crate) fn into_first(
         mut self,
-        elapsed: Duration,
-        log: impl FnMut(usize, &NodeRef) -> AttemptLog,
+        unanswered: impl FnMut(usize, &NodeRef) -> (Duration, AttemptLog),
     ) -> Result<Reply<T>, FirstError<T, E>> {
         match self.successes.pop() {
-            Some((_, reply)) => Ok(reply),
-            None => Err(FirstError::NoSuccess(self.into_replies(elapsed, log))),
+            Some(reply) => Ok(reply),
+            None => Err(FirstError::NoSuccess(self.into_replies(unanswered))),
         }
     }
 
@@ -339,27 +352,24 @@ impl<T, E> FanoutMachine<T, E> {
     /// error is `Deadline` if the nodes that timed out could have completed the quorum.
     pub(crate) fn into_votes(
         self,
-        elapsed: Duration,
-        log: impl FnMut(usize, &NodeRef) -> AttemptLog,
+        unanswered: impl FnMut(usize, &NodeRef) -> (Duration, AttemptLog),
     ) -> Result<Votes<T, E>, QuorumError<T, E>> {
         let required = self.required.unwrap_or(0);
         if self.decision == Some(FanoutDecision::Reached) {
-            let successes = self.successes.into_iter().map(|(_, reply)| reply).collect();
-            let failures = self.non_votes.into_iter().map(|(_, entry)| entry).collect();
-            let Self { coverage, reply_headers, .. } = self;
+            let Self { successes, non_votes: failures, coverage, reply_headers, .. } = self;
             let late = None;
             return Ok(Votes { successes, failures, required, coverage, late, reply_headers });
         }
 
         // A node whose timer fired before the caller's counts as timed out, not as failed.
-        let results = self.non_votes.iter().map(|(_, entry)| &entry.result);
+        let results = self.non_votes.iter().map(|entry| &entry.result);
         let timeouts =
             results.filter(|result| matches!(result, Err(CallError::Deadline(_)))).count();
         let could_meet_threshold = self.successes.len() + self.outstanding + timeouts >= required
             && self.sets.iter().all(|set| set.outstanding + set.timed_out >= set.needed);
         let error =
             if could_meet_threshold { QuorumError::Deadline } else { QuorumError::NotReached };
-        Err(error(self.into_replies(elapsed, log)))
+        Err(error(self.into_replies(unanswered)))
     }
 }
 

@@ -375,12 +375,6 @@ impl Race {
         is_granted
     }
 
-    /// Passes over the candidate of the last [`Step::Start`], to which nothing was sent.
-    #[cfg(any(feature = "bridges", feature = "fleets"))]
-    pub(crate) fn skip(&mut self) {
-        self.state = State::Starting;
-    }
-
     /// Handles an attempt that has failed permanently, while another is in flight.
     pub(crate) fn stop_retrying(&mut self) {
         self.state = State::Exhausted;

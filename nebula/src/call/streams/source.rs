@@ -22,8 +22,8 @@ use crate::call::error::CallError;
 use crate::call::error::attempt_log::AttemptLog;
 use crate::call::method::CalledMethod;
 use crate::call::outcome::failed::{FailedAttempt, FailureContext};
-use crate::call::plan::CallPlan;
 use crate::call::plan::calling_node::{CallingNode, enter};
+use crate::call::plan::outgoing::OutgoingCall;
 use crate::call::plan::tracked::{TrackedAttempt, outcome_of};
 use crate::call::reply::NodeRef;
 use crate::call::routing::outcome::Outcome;
@@ -51,10 +51,17 @@ pub(crate) struct OpenedStream {
 type ParentCancellation = Option<Pin<Box<WaitForCancellationFutureOwned>>>;
 
 impl OpenedStream {
-    pub(crate) fn new(items: OpenedItems, origin: StreamOrigin, plan: &CallPlan) -> Self {
-        let idle_timeout = plan.streams.and_then(|streams| streams.idle_timeout);
-        let cancellation = plan.cancellation.clone().map(|token| Box::pin(token.cancelled_owned()));
+    pub(crate) fn new(items: OpenedItems, origin: StreamOrigin, call: &OutgoingCall) -> Self {
+        let idle_timeout = call.streams.as_ref().and_then(|streams| streams.idle_timeout);
+        let cancellation = call.cancellation.clone().map(|token| Box::pin(token.cancelled_owned()));
         Self { items, origin, idle_timeout, cancellation }
+    }
+
+    /// The undecoded items of a remote stream, and its attempt.
+    #[cfg(any(feature = "bridges", feature = "fleets"))]
+    pub(crate) fn into_remote(self) -> Option<(Box<ReplyItems>, StreamOrigin)> {
+        let OpenedItems::Remote { items, .. } = self.items else { return None };
+        Some((items, self.origin))
     }
 }
 
@@ -85,7 +92,7 @@ pub(crate) struct StreamOrigin {
 }
 
 impl StreamOrigin {
-    fn set_outcome(&mut self, outcome: Outcome) {
+    pub(crate) fn set_outcome(&mut self, outcome: Outcome) {
         if let Some(tracked) = &mut self.tracked {
             tracked.set(outcome, None);
         }
@@ -201,7 +208,8 @@ impl<F: ItemFormat> ReplyStream<F> {
     /// Resolves when the idle timeout expires.
     fn poll_idle(&mut self, cx: &mut Context<'_>) -> Poll<Box<Failure>> {
         if let Some(tracked) = &mut self.origin.tracked {
-            tracked.reader_deadline = OuterCall::deadline();
+            tracked.reader_wait =
+                OuterCall::deadline().map(|deadline| tracked.ticket.began..deadline);
         }
         let _entered = enter(self.origin.local_node.as_deref());
         let input_progress = self.input.as_ref().map_or(0, |input| input.progress().watch(cx));

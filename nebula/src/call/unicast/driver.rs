@@ -1,4 +1,4 @@
-//! Drives a unicast call: makes an attempt on the next candidate, then retries, fails over or
+//! Drives a unicast call, a cast or a forwarded call: makes an attempt on the next candidate, then retries, fails over or
 //! finishes, depending on the result.
 //!
 //! The call's [`Route`] and [`Race`](crate::call::routing::race::Race) make those decisions. Dropping the
@@ -16,6 +16,8 @@
 
 mod cast;
 mod failure;
+#[cfg(any(feature = "bridges", feature = "fleets"))]
+mod forwarded;
 mod order;
 mod rounds;
 
@@ -38,10 +40,9 @@ use crate::call::encoding::encoded_args::{EncodedArgs, has_args, is_input_taken}
 use crate::call::error::CallError;
 use crate::call::error::attempt_log::AttemptLog;
 use crate::call::options::picker::{NodePicker, RepeatedPick};
-use crate::call::outcome::counters;
 use crate::call::outcome::failed::FailedAttempt;
 use crate::call::plan::calling_node::{CallingNode, enter, in_runtime};
-use crate::call::plan::{CallPlan, CastStep};
+use crate::call::plan::outgoing::{CastStep, OutgoingCall};
 use crate::call::providers::peers::Racer;
 use crate::call::routing::race::{Attempts, InFlight, State, Step};
 use crate::call::routing::route::Route;
@@ -52,9 +53,7 @@ use crate::serve::served::ServedService;
 
 /// A call from its first poll to its completion.
 pub(crate) struct CallDriver {
-    /// `None` for a client without a node, which holds its service directly.
-    local_node: Option<Arc<CallingNode>>,
-    plan: CallPlan,
+    call: OutgoingCall,
     candidates: Candidates,
     /// The order of the candidates, and the retries so far. It has not begun while only the local
     /// service has been tried.
@@ -83,6 +82,8 @@ pub(crate) struct CallDriver {
     /// Whether the call has not waited since it began. Its first attempt then uses `plan.started`
     /// as its own start, which saves reading the clock.
     is_just_started: bool,
+    /// Whether the last poll has sent the only attempt, and left nothing to do before its response.
+    pub(in crate::call) is_parked: bool,
 }
 
 /// The next step of a call with no attempt in flight.
@@ -99,11 +100,10 @@ pub(crate) type CandidateSearch<'a> = BoxFuture<'a, Result<Box<CallDriver>, Call
 impl CallDriver {
     /// Creates the driver of a call that has no candidates yet.
     #[inline(always)]
-    pub(crate) fn new(local_node: Option<Arc<CallingNode>>, plan: CallPlan) -> Box<Self> {
-        let route = Route::new(plan.idempotent);
+    pub(crate) fn new(call: OutgoingCall) -> Box<Self> {
+        let route = Route::new(call.idempotent);
         Box::new(Self {
-            local_node,
-            plan,
+            call,
             candidates: Candidates::default(),
             route,
             racer: Racer::default(),
@@ -118,23 +118,21 @@ impl CallDriver {
             hedged: None,
             verdict: None,
             is_just_started: false,
+            is_parked: false,
         })
     }
 
     /// Creates the driver of a call that begins with the local service, resuming from `start`.
     pub(crate) fn local(
-        plan: CallPlan,
+        call: OutgoingCall,
         served: Arc<ServedService>,
-        local_node: Option<Arc<CallingNode>>,
         start: LocalStart,
         payload: &mut dyn CallPayload,
     ) -> Box<Self> {
-        let mut driver = Self::new(local_node, plan);
+        let mut driver = Self::new(call);
         driver.keep_input(payload);
 
-        let Self { local_node, plan, .. } = &*driver;
-        let attempt =
-            LocalAttempt::new(local_node.clone(), served, plan, plan.started, start, payload);
+        let attempt = LocalAttempt::new(served, &driver.call, driver.call.started, start, payload);
         driver.running = Some(RunningAttempt::Local(attempt));
         driver
     }
@@ -145,16 +143,16 @@ impl CallDriver {
         &mut self,
         pick: &mut Option<NodePicker<'_>>,
     ) -> Result<bool, CallError> {
-        let Some(local_node) = &self.local_node else { return Ok(false) };
-        let Some(found) = Candidates::try_find(local_node, &self.plan) else { return Ok(false) };
+        let Some(local_node) = &self.call.local_node else { return Ok(false) };
+        let Some(found) = Candidates::try_find(local_node, &self.call) else { return Ok(false) };
 
         // Only a search can wait: for the members that `failover_if` needs, or for the description
         // that explains an incompatible signature.
-        if Candidates::members_due_at(&found, local_node, &self.plan).is_some() {
+        if Candidates::members_due_at(&found, local_node, &self.call).is_some() {
             return Ok(false);
         }
         if let Err(NoCandidates::Incompatible(_, theirs)) = &found
-            && let Some(ours) = self.plan.method.info()
+            && let Some(ours) = self.call.method.info()
             && local_node.signature_changes.is_due(ours, *theirs)
         {
             return Ok(false);
@@ -162,8 +160,7 @@ impl CallDriver {
 
         // The application's closure may take arbitrarily long.
         self.is_just_started = pick.is_none();
-        let found =
-            Candidates::pick(found, local_node, &mut self.plan, pick.take(), &mut self.repick);
+        let found = Candidates::pick(found, &mut self.call, pick.take(), &mut self.repick);
         self.use_candidates(found).map(|()| true)
     }
 
@@ -174,9 +171,9 @@ impl CallDriver {
         pick: Option<NodePicker<'a>>,
     ) -> CandidateSearch<'a> {
         self.take_ticket();
-        let node = self.local_node.clone();
+        let node = self.call.local_node.clone();
         let search = async move {
-            let Some(local_node) = self.local_node.clone() else {
+            let Some(local_node) = self.call.local_node.clone() else {
                 return Err(CallError::Disconnected(self.end_attempts()));
             };
 
@@ -184,7 +181,7 @@ impl CallDriver {
                 self.wait_for_turn(Ticket::poll_oldest).await?;
             }
             if let Some(backoff) = backoff {
-                let token = self.plan.cancellation.clone();
+                let token = self.call.cancellation.clone();
                 tokio::select! {
                     biased;
                     () = cancelled(token.as_ref()) => {
@@ -193,24 +190,27 @@ impl CallDriver {
                     () = sleep(backoff) => {}
                 }
                 // Also refreshes the state of the local service that rejected the call earlier.
-                self.plan.local = local_node.local_service_for(&self.plan.method);
+                self.call.refresh_local();
             }
 
             // In a later round, a closure that can run again starts over with all providers.
-            let pick = pick.or_else(|| Some(self.repick.take()?.restart(&mut self.plan)));
-            let found = Candidates::find_settled(&local_node, &mut self.plan).await;
+            let pick = pick.or_else(|| Some(self.repick.take()?.restart(&mut self.call)));
+            let found = if self.call.is_forwarded() {
+                Ok(self.candidates.clone())
+            } else {
+                Candidates::find_settled(&local_node, &mut self.call).await
+            };
 
             // The call is about to fail. Its error should say how the signatures differ.
             if let Err(NoCandidates::Incompatible(node, theirs)) = &found
-                && let Some(ours) = self.plan.method.info()
+                && let Some(ours) = self.call.method.info()
             {
                 let CallingNode { mesh, signature_changes, .. } = &*local_node;
-                let remaining = self.plan.remaining();
+                let remaining = self.call.remaining();
                 signature_changes.fetch(mesh, ours, node.id, *theirs, remaining).boxed().await;
             }
 
-            let found =
-                Candidates::pick(found, &local_node, &mut self.plan, pick, &mut self.repick);
+            let found = Candidates::pick(found, &mut self.call, pick, &mut self.repick);
             let adopted = self.use_candidates(found);
             self.record_failure(&adopted);
             adopted.map(|()| self)
@@ -223,23 +223,24 @@ impl CallDriver {
         let candidates = found.map_err(|no_candidates| {
             let mut log = self.end_attempts();
             if let NoCandidates::Incompatible(_, theirs) = &no_candidates
-                && let Some((node, ours)) = self.local_node.as_ref().zip(self.plan.method.info())
+                && let Some((node, ours)) =
+                    self.call.local_node.as_ref().zip(self.call.method.info())
             {
                 log.set_signature_change(node.signature_changes.get(ours, *theirs));
             }
-            no_candidates.into_call_error(&self.plan, log)
+            no_candidates.into_call_error(&self.call, log)
         })?;
 
         self.adopt(candidates);
-        let Self { local_node, plan, candidates, route, racer, .. } = self;
-        if let Some(providers) = candidates.providers(local_node.as_deref(), plan) {
-            racer.race_mut().begin_round(route, &providers, plan.started);
+        let Self { call, candidates, route, racer, .. } = self;
+        if let Some(providers) = candidates.providers(call) {
+            racer.race_mut().begin_round(route, &providers, call.started);
         }
         // In any other state, the call waits before its first attempt.
         self.is_just_started &= racer.race().state() == State::Starting;
 
-        if let Some(delay) = plan.hedge_delay(&candidates.nodes) {
-            let _entered = enter(local_node.as_deref());
+        if let Some(delay) = call.hedge_delay(&candidates.nodes) {
+            let _entered = enter(call.local_node.as_deref());
             racer.hedge_after(delay);
         }
         Ok(())
@@ -249,42 +250,57 @@ impl CallDriver {
     /// because an attempt may be in flight.
     fn begin_round(&mut self, candidates: Candidates) {
         self.adopt(candidates);
-        if let Some(providers) = self.candidates.providers(self.local_node.as_deref(), &self.plan) {
-            self.route.begin_round(&providers, self.plan.started);
+        if let Some(providers) = self.candidates.providers(&self.call) {
+            self.route.begin_round(&providers, self.call.started);
         }
     }
 
-    /// Stores the candidates, and updates the parts of the plan that depend on them.
+    /// Stores the candidates, which decide whether a call by name is idempotent.
+    #[inline]
     fn adopt(&mut self, candidates: Candidates) {
-        let Self { local_node: Some(local_node), plan, route, .. } = self else { return };
-        plan.via.route.clone_from(&candidates.route);
-        plan.pin_signature(local_node, &candidates.nodes);
-        route.failover.idempotent = plan.idempotent;
+        self.call.pin_signature(&candidates.nodes, candidates.route.as_ref());
+        self.route.failover.idempotent = self.call.idempotent;
         self.candidates = candidates;
     }
 
     /// Makes attempts until the call completes or needs new candidates.
+    #[inline]
     pub(crate) fn poll(
         &mut self,
         payload: &mut dyn CallPayload,
         cx: &mut Context<'_>,
     ) -> Poll<NextStep> {
+        self.poll_with(payload, &mut |_, _| {}, cx)
+    }
+
+    /// Like [`poll`](Self::poll). `restrict` sees each failed attempt and what is still in flight, and
+    /// may forbid a retry.
+    pub(crate) fn poll_with(
+        &mut self,
+        payload: &mut dyn CallPayload,
+        restrict: &mut dyn FnMut(&mut FailedAttempt, InFlight),
+        cx: &mut Context<'_>,
+    ) -> Poll<NextStep> {
         // Whether the previous iteration has started an attempt.
         let mut has_started = false;
+        self.is_parked = false;
         loop {
             let result = self.poll_attempts(payload, cx);
-            if self.plan.policy.is_pinned() {
+            if self.call.policy.is_pinned() {
                 self.keep_order(std::mem::take(&mut has_started));
             }
 
             // `None` means that the call continues with another iteration.
             let next = match result {
                 Some(Ok(())) => Some(self.succeed(payload)),
-                Some(Err(error)) => self.handle_failure(*error, payload),
+                Some(Err(mut error)) => {
+                    restrict(&mut error, self.in_flight());
+                    self.handle_failure(*error, payload)
+                }
                 None => match ready!(self.poll_race(payload, cx)) {
                     // The local service needs no request to grant a window.
                     Step::Start { index: Some(index), .. }
-                        if self.plan.cast == Some(CastStep::Ask)
+                        if self.call.cast == Some(CastStep::Ask)
                             && self.candidates.local_index == Some(index) =>
                     {
                         Some(NextStep::Finished(Ok(())))
@@ -321,11 +337,12 @@ impl CallDriver {
     #[inline]
     fn awaits_only_reply(&mut self) -> bool {
         let is_usual = self.hedged.is_none()
-            && self.plan.hedge.is_none()
-            && !self.plan.policy.is_pinned()
+            && self.call.hedge.is_none()
+            && !self.call.policy.is_pinned()
             && self.racer.race().state() == State::Running;
         let Some(RunningAttempt::Remote(attempt)) = &mut self.running else { return false };
-        is_usual && attempt.park()
+        self.is_parked = is_usual && attempt.park();
+        self.is_parked
     }
 
     /// Cancels the newest attempt, and logs it unless it has sent nothing.
@@ -337,22 +354,21 @@ impl CallDriver {
         let Some(mut attempt) = newest.filter(is_sent) else { return };
 
         // The method may have run there.
-        let local_node = self.local_node.as_deref();
-        self.log.push(attempt.cancelled_entry(local_node));
-        attempt.report_if_unresponsive(local_node, &self.plan);
+        self.log.push(attempt.cancelled_entry(&self.call));
+        attempt.report_if_unresponsive(&self.call);
     }
 
     fn succeed(&mut self, payload: &mut dyn CallPayload) -> NextStep {
         // If the slower of two attempts stayed in `running`, `Drop` would record the call as
         // cancelled.
         if let Some(loser) = &mut self.running {
-            loser.report_if_unresponsive(self.local_node.as_deref(), &self.plan);
+            loser.report_if_unresponsive(&self.call);
             self.running = None;
         }
 
         // A call that has succeeded gets back what its retries took from the retry budget.
         if self.route.failover.charged() > 0 && !payload.is_error() {
-            self.plan.router().inspect(|router| self.route.refund(router));
+            self.call.router().inspect(|router| self.route.refund(router));
         }
         NextStep::Finished(Ok(()))
     }
@@ -376,20 +392,19 @@ impl CallDriver {
         let may_add_rival = is_stalled && self.prepare_rival(payload);
 
         // A client without a node has only its one attempt to wait for.
-        let Self { local_node: Some(local_node), plan, candidates, route, racer, .. } = self else {
-            return Poll::Pending;
-        };
-        let Some(providers) = candidates.providers(Some(local_node), plan) else {
+        let Self { call, candidates, route, racer, .. } = self;
+        let (Some(local_node), Some(providers)) = (&call.local_node, candidates.providers(call))
+        else {
             return Poll::Pending;
         };
 
         // An attempt in flight watches the cancellation itself. Otherwise it is checked here: a
         // start without a candidate leads to `not_started`, which fails the call as cancelled.
-        if in_flight == InFlight::None && racer.is_cancelled(plan.cancellation.as_ref(), cx) {
+        if in_flight == InFlight::None && racer.is_cancelled(call.cancellation.as_ref(), cx) {
             return Poll::Ready(Step::Start { index: None, replaces: false });
         }
 
-        let deadline = plan.time_budget.deadline();
+        let deadline = call.time_budget.deadline();
         let attempts = Attempts { in_flight, can_be_resent: may_add_rival };
         let _entered = racer.needs_runtime(in_flight).then(|| enter(Some(local_node)));
         let step = racer.poll(&local_node.mesh, deadline, route, &providers, attempts, cx);
@@ -398,9 +413,7 @@ impl CallDriver {
         // a stalled attempt starts its rival, which counts as a retry.
         match step {
             Poll::Ready(Step::Refresh { .. }) => return step,
-            Poll::Ready(_) if is_stalled => {
-                counters::increment(counters::RETRIES, &local_node.name)
-            }
+            Poll::Ready(_) if is_stalled => call.recorder().retried(),
             _ => {}
         }
         self.lookup = None;
@@ -408,11 +421,11 @@ impl CallDriver {
     }
 
     /// Returns whether the stalled attempt may get a rival. If so, copies that attempt's possibly
-    /// extended deadline into the plan, from which the rival inherits it.
+    /// extended deadline into the call, from which the rival inherits it.
     fn prepare_rival(&mut self, payload: &mut dyn CallPayload) -> bool {
         let may_add_rival = self.verdict.is_none() && self.can_resend(payload);
         if may_add_rival && let Some(RunningAttempt::Remote(attempt)) = &self.running {
-            self.plan.time_budget = attempt.time_budget();
+            self.call.time_budget = attempt.time_budget();
         }
         may_add_rival
     }
@@ -420,28 +433,26 @@ impl CallDriver {
     /// Makes the race's next step a hedged attempt, if the deadline and the retry budget allow one.
     #[cold]
     fn schedule_hedge(&mut self) {
-        let Self { local_node: Some(local_node), running: Some(first), plan, .. } = self else {
-            return;
-        };
+        let Self { running: Some(first), call, .. } = self else { return };
 
         // If the first handler has extended the call, the hedge gets a timeout and extensions of its
         // own. Its handler would otherwise fail to extend, and that error would be the first reply.
-        let budget = plan.time_budget;
+        let budget = call.time_budget;
         let now = Instant::now();
         // No extension can move the deadline past `latest`.
         let latest = budget.deadline() + budget.room();
-        let timeout = budget.deadline() - plan.started;
+        let timeout = budget.deadline() - call.started;
         let deadline = first.deadline().min(now + timeout);
         if budget.deadline() < deadline && deadline < latest {
-            plan.time_budget =
+            call.time_budget =
                 DeadlineBudget::new(deadline, latest - deadline, budget.extensions());
         }
 
-        if now < plan.time_budget.deadline()
-            && let Some(providers) = self.candidates.providers(Some(local_node), plan)
+        if now < call.time_budget.deadline()
+            && let Some(providers) = self.candidates.providers(call)
             && self.racer.race_mut().hedge(&mut self.route, &providers)
         {
-            counters::increment(counters::HEDGES, &local_node.name);
+            call.recorder().hedged();
         }
     }
 
@@ -458,12 +469,10 @@ impl CallDriver {
         payload: &mut dyn CallPayload,
         cx: &mut Context<'_>,
     ) -> Option<Result<(), Box<FailedAttempt>>> {
-        let Self {
-            local_node, running, hedged, plan, candidates, repick, log, route, args, ..
-        } = self;
+        let Self { running, hedged, call, candidates, repick, log, route, args, .. } = self;
         let mut poll = |attempt: &mut RunningAttempt| {
             let mut args = Arguments { payload, encoded: args, is_retained: false };
-            let headers = match attempt.poll(local_node.as_ref(), plan, &mut args, cx) {
+            let headers = match attempt.poll(call, &mut args, cx) {
                 Poll::Pending => return None,
                 Poll::Ready(Err(error)) => return Some(Err(error)),
                 Poll::Ready(Ok(headers)) => headers,
@@ -471,25 +480,19 @@ impl CallDriver {
 
             // A reply that matches `failover_if` counts as a failure, unless every other member has
             // declined too.
-            if let Some(predicate) = &plan.failover_if
-                && !candidates.have_others_declined(
-                    &attempt.node(),
-                    local_node.as_deref(),
-                    plan,
-                    repick.as_deref(),
-                    log,
-                )
+            if let Some(predicate) = &call.failover_if
+                && !candidates.have_others_declined(&attempt.node(), call, repick.as_deref(), log)
                 && predicate.discard_if_declined(payload)
             {
-                let entry = attempt.cancelled_entry(local_node.as_deref());
-                return Some(Err(FailedAttempt::declined(entry, plan.time_budget)));
+                let entry = attempt.cancelled_entry(call);
+                return Some(Err(FailedAttempt::declined(entry, call.time_budget)));
             }
 
-            if let Some(local_node) = local_node.as_deref().filter(|_| plan.cast.is_some()) {
-                let window = local_node.cast_windows.of_provider(plan, attempt.node().id);
+            if let Some(local_node) = call.local_node.as_deref().filter(|_| call.cast.is_some()) {
+                let window = local_node.cast_windows.of_provider(call, attempt.node().id);
                 window.renew(headers.field(), Instant::now());
             }
-            if let Some(metadata) = &plan.metadata {
+            if let Some(metadata) = &call.metadata {
                 metadata.put(attempt.node(), headers);
             }
             Some(Ok(()))
@@ -519,37 +522,36 @@ impl CallDriver {
         self.keep_input(payload);
 
         let began = if std::mem::take(&mut self.is_just_started) {
-            self.plan.started
+            self.call.started
         } else {
             Instant::now()
         };
-        if began >= self.plan.time_budget.deadline() {
+        if began >= self.call.time_budget.deadline() {
             return Err(NotStarted::NoTime);
         }
 
-        let Self { local_node, plan, candidates, route, args, running, hedged, .. } = self;
+        let Self { call, candidates, route, args, running, hedged, .. } = self;
         let node = index.and_then(|index| candidates.nodes.get(index));
-        let (Some(local_node), Some(node)) = (local_node, node) else {
-            return Err(NotStarted::NoCandidate);
-        };
+        let node = node.ok_or(NotStarted::NoCandidate)?;
         if let Some(pick) = &mut self.repick {
             pick.unused.retain(|id| *id != node.id);
         }
 
         let has_choice = candidates.nodes.len() > 1
-            || plan.via.is_exclusive()
+            || call.via.is_exclusive()
             || self.repick.as_ref().is_some_and(|pick| pick.has_untried);
         // A local handler consumes the arguments, which a hedge, a rival or the failover after a
         // declined reply would still need.
-        let is_retained = plan.hedge.is_some() || plan.failover_if.is_some() || running.is_some();
+        let is_retained = call.hedge.is_some() || call.failover_if.is_some() || running.is_some();
         let mut args = Arguments { payload, encoded: args, is_retained };
         let options = AttemptOptions {
             began,
+            route: candidates.route.as_ref(),
             has_alternative: has_choice && !route.failover.has_lost_node(),
             task: Some(task),
         };
-        let attempt = RunningAttempt::start(Some(local_node), plan, node, &mut args, options)
-            .map_err(|reason| NotStarted::Unsent(plan.unsent_log(Some(local_node), reason)))?;
+        let attempt =
+            RunningAttempt::start(call, node, &mut args, options).map_err(NotStarted::Unsent)?;
 
         match running {
             None => *running = Some(attempt),
@@ -561,17 +563,15 @@ impl CallDriver {
     /// Keeps a handle to the caller's stream, whose progress the log of a failed call reports.
     #[inline]
     fn keep_input(&mut self, payload: &dyn CallPayload) {
-        self.input = self.plan.streams.and_then(|_| payload.input());
+        self.input = self.call.streams.as_ref().and_then(|_| payload.input());
     }
 }
 
 impl Drop for CallDriver {
     fn drop(&mut self) {
-        if let Some(attempt) = &self.running
-            && let Some(recorder) = self.plan.recorder()
-        {
+        if let Some(attempt) = &self.running {
             let node = attempt.node();
-            recorder.cancelled(Some((node.id, &node.name)));
+            self.call.recorder().cancelled(Some((node.id, &node.name)));
         }
     }
 }

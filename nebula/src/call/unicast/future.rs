@@ -29,9 +29,10 @@ use crate::call::attempt::local::LocalStart;
 use crate::call::error::CallError;
 use crate::call::error::attempt_log::AttemptLog;
 use crate::call::options::RareOptions;
-use crate::call::plan::CallPlan;
+use crate::call::plan::Delivery;
 use crate::call::plan::calling_node::CallingNode;
 use crate::call::plan::observe::{CallObservers, is_observed};
+use crate::call::plan::outgoing::OutgoingCall;
 use crate::call::plan::routing::CallRouting;
 use crate::call::plan::spec::{CallSpec, CallTarget, UnsentCall};
 use crate::call::plan::start::CallStart;
@@ -294,10 +295,11 @@ fn begin<'a>(
                 payload,
             ))
         }
-        CallDispatch::Cluster { local_node, local } => {
-            let mut plan = CallPlan::new(spec, start, spec.types_key(payload));
-            plan.local = local;
-            let mut driver = CallDriver::new(Some(Arc::clone(local_node)), plan);
+        CallDispatch::Cluster { local } => {
+            let types_key = spec.types_key(payload);
+            let mut call = OutgoingCall::new(spec, start, types_key, Delivery::Unicast);
+            call.local = local;
+            let mut driver = CallDriver::new(call);
             let mut pick = spec.take_pick();
 
             // Calls to one actor are sent in order.
@@ -353,8 +355,8 @@ fn drive_local<'a>(
     local_start: LocalStart,
     payload: &mut dyn CallPayload,
 ) -> UnicastState<'a> {
-    let plan = CallPlan::new(spec, start, spec.types_key(payload));
-    UnicastState::Driven(CallDriver::local(plan, served, spec.node(), local_start, payload))
+    let call = OutgoingCall::new(spec, start, spec.types_key(payload), Delivery::Unicast);
+    UnicastState::Driven(CallDriver::local(call, served, local_start, payload))
 }
 
 /// The first step of a call.
@@ -366,7 +368,7 @@ pub(crate) enum CallDispatch<'a> {
         method_index: u16,
     },
     /// The candidates are found first; this node may be among them.
-    Cluster { local_node: &'a Arc<CallingNode>, local: Option<Arc<ServedService>> },
+    Cluster { local: Option<Arc<ServedService>> },
 }
 
 impl<'a> CallDispatch<'a> {
@@ -386,9 +388,7 @@ impl<'a> CallDispatch<'a> {
                 {
                     Self::Local { local_node: Some(local_node), served, method_index }
                 }
-                found => {
-                    Self::Cluster { local_node, local: found.map(|(served, _)| served.into_arc()) }
-                }
+                found => Self::Cluster { local: found.map(|(served, _)| served.into_arc()) },
             },
         }
     }

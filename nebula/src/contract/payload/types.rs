@@ -26,6 +26,9 @@ pub(crate) enum TypesKey {
     Unknown,
     /// The values round-trip only in the named encoding.
     NeedNames,
+    /// The values belong to a forwarded call, and stay encoded.
+    #[cfg_attr(not(any(feature = "bridges", feature = "fleets")), allow(dead_code))]
+    Opaque,
     /// The values are in JSON.
     #[cfg(feature = "json")]
     Json,
@@ -37,6 +40,7 @@ impl TypesKey {
         match self {
             #[cfg(feature = "json")]
             Self::Json => false,
+            Self::Opaque => false,
             _ => true,
         }
     }

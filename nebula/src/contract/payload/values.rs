@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
-use macula::rpc::CallControl;
+use macula::rpc::{Answer, CallControl};
 use nebula_codec::drop_deep;
 #[cfg(feature = "json")]
 use nebula_codec::wire::encode_json;
@@ -55,6 +55,9 @@ pub(crate) trait CallPayload: Any + Send {
     fn write_args(&self, codec: CallCodec, out: &mut Vec<u8>) -> Result<(), Unencodable>;
     /// Decodes a reply, and stores it.
     fn read_reply(&mut self, codec: CallCodec, bytes: &[u8]) -> Result<(), Malformed>;
+    /// Stores the reply of a forwarded call, which is not decoded.
+    fn keep_answer(&mut self, _: Answer) {}
+
     /// Returns the hash of the method's types, if known: see [`types`](super::types).
     fn types_key(&self) -> TypesKey;
     /// Whether the reply is an application error.

@@ -8,7 +8,7 @@
 //! Limits: at most 4,096 edges, and 1,024 more for calls that fail. Further calls are counted
 //! without their caller and node. Calls by name add at most 2,048 methods.
 
-// Control flow: `call/outcome/statistics.rs` records each outcome in an edge (`edge.rs`) of its method.
+// Control flow: `call/plan/recorder.rs` records each outcome in an edge (`edge.rs`) of its method.
 // Once a second, `diagnostics/monitor.rs` flushes the local calls into the served calls (`served.rs`).
 // The CLI decides what is failing, in `rows/edges.rs`.
 

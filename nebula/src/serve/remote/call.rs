@@ -20,7 +20,8 @@ use crate::cluster::callers::signed_caller;
 use crate::contract::context::Context;
 use crate::contract::context::trace::needs_server_span;
 use crate::contract::fields::{
-    Encoding, KeepDeadline, LoadReport, MethodError, ReadsStream, RunTime, WantsReport,
+    Encoding, KeepDeadline, LoadReport, MethodError, ReadableTypes, ReadsStream, RunTime,
+    WantsReport,
 };
 use crate::contract::info::MethodInfo;
 use crate::contract::payload::args::complete_args;
@@ -29,6 +30,7 @@ use crate::contract::payload::stored;
 use crate::contract::payload::streams::item::ItemDecoder;
 use crate::contract::payload::streams::item_errors::ItemErrors;
 use crate::contract::payload::streams::output::HandlerOutput;
+use crate::contract::payload::types::NO_KEY;
 use crate::contract::payload::values::TypedPayload;
 use crate::observe::meter::WorkMeter;
 use crate::observe::running::Unit;
@@ -131,6 +133,15 @@ impl CallRunner {
 
         let mut encoding = CallEncoding::SameTypes;
         if !call.headers.is_blank() || !self.has_same_types {
+            // Behind a bridge, the caller cannot tell which types it will meet.
+            if let Some(ReadableTypes(readable)) = call.headers.checked_field()? {
+                call.headers.take_field::<ReadableTypes>();
+                let theirs = exported.types_key(call.method).unwrap_or(NO_KEY);
+                if !readable.contains(&theirs) {
+                    return Poll::Ready(Err(HandlerError::Incompatible { theirs }));
+                }
+            }
+
             // A request about the method does not run it, and neither does one of an unknown kind.
             if let Some(request) = call.headers.checked_field()? {
                 served.meter(method_index).ignore_reply();

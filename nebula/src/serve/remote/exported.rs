@@ -139,7 +139,7 @@ impl Exported {
     }
 
     /// Returns the types key of a method, by its position in the exported list.
-    fn types_key(&self, method: usize) -> Option<[u8; 8]> {
+    pub(super) fn types_key(&self, method: usize) -> Option<[u8; 8]> {
         let types = self.types_keys.get(method)?;
         if let Some(types) = types.get() {
             return types.key();

@@ -193,3 +193,18 @@ async fn queued_calls_finish_in_time_and_only_late_or_excess_calls_are_rejected(
     drop((running, line));
     assert_eq!((gate.running(), gate.queued()), (0, 0));
 }
+
+#[tokio::test(start_paused = true)]
+async fn call_without_shedding_keeps_its_place_before_it_is_polled() {
+    let gate = Gate::new(1, 100);
+    let running = admitted(&gate);
+    let Admission::Queued(cast) = gate.admit_without_shedding() else { panic!("no slot is free") };
+    let Admission::Queued(mut call) = gate.admit(|| (Flow::default(), Duration::MAX)) else {
+        panic!("the queue has space")
+    };
+
+    drop(running);
+    assert!(tokio::time::timeout(MS, &mut call).await.is_err(), "the call has overtaken");
+    drop(cast.await.unwrap());
+    call.await.unwrap();
+}

@@ -15,8 +15,8 @@ use super::{RemoteAttempt, RequestTerms};
 use crate::call::encoding::NegotiatedEncoding;
 use crate::call::encoding::encoded_args::Arguments;
 use crate::call::plan::calling_node::{CallingNode, in_runtime};
+use crate::call::plan::outgoing::{CastStep, OutgoingCall};
 use crate::call::plan::proxy::{Dispatch, Outbound};
-use crate::call::plan::{CallPlan, CastStep};
 use crate::call::reply::NodeRef;
 use crate::call::routing::health::Ticket;
 use crate::call::streams::upload;
@@ -32,26 +32,30 @@ pub(crate) struct SharedRequest {
 }
 
 impl SharedRequest {
+    /// Builds the request to targets that are members of this cluster.
+    ///
     /// Returns `None` if each target needs a request of its own. If the request cannot be built,
     /// the attempt on each target reports the error.
     pub(crate) fn new(
         local_node: &CallingNode,
-        plan: &CallPlan,
+        call: &OutgoingCall,
         targets: &[NodeRef],
         args: &mut Arguments<'_>,
         began: Instant,
     ) -> Option<Self> {
-        let is_plain = plan.has_same_request_for_all();
-        let first = targets.iter().find(|target| is_plain && is_usual(local_node, plan, target))?;
-        let mut terms = RequestTerms::new(plan, plan.signature_key_for(local_node, &first.id));
+        let is_plain =
+            call.streams.is_none() && call.cancellation.is_none() && !call.policy.is_pinned();
+        let first = targets.iter().find(|target| is_plain && is_usual(local_node, call, target))?;
+        let mut terms =
+            RequestTerms::new(call, call.signature_key_for(local_node, &first.id, None));
 
         // A template holds a body of only one chunk.
         let (request, _) =
-            terms.build(local_node, plan, args).ok().filter(|(_, tail)| tail.is_empty())?;
+            terms.build(local_node, call, args).ok().filter(|(_, tail)| tail.is_empty())?;
         let template = RequestTemplate::new(request, began, local_node.mesh.limits().max_body)?;
         let may_request_load = false;
-        let ticket = Ticket::remote(began, plan.counts_for_error_rate(), may_request_load);
-        let has_other_keys = plan.key.is_none() || plan.shorter_keys().next().is_some();
+        let ticket = Ticket::remote(began, call.counts_for_error_rate, may_request_load);
+        let has_other_keys = call.key.is_none() || call.shorter_keys().next().is_some();
         Some(Self { template, terms, ticket, has_other_keys })
     }
 
@@ -60,20 +64,20 @@ impl SharedRequest {
     pub(super) fn suits(
         &self,
         local_node: &CallingNode,
-        plan: &CallPlan,
+        call: &OutgoingCall,
         target: &NodeRef,
     ) -> bool {
-        is_usual(local_node, plan, target)
+        is_usual(local_node, call, target)
             && (!self.has_other_keys
-                || plan.signature_key_for(local_node, &target.id) == self.terms.key)
+                || call.signature_key_for(local_node, &target.id, None) == self.terms.key)
     }
 }
 
 /// Whether the target is a remote node that has not rejected the default encoding.
 #[inline]
-fn is_usual(local_node: &CallingNode, plan: &CallPlan, target: &NodeRef) -> bool {
+fn is_usual(local_node: &CallingNode, call: &OutgoingCall, target: &NodeRef) -> bool {
     let negotiated =
-        || plan.history.as_ref()?.encoding(&local_node.mesh, &target.id, plan.types_key);
+        || call.history.as_ref()?.encoding(&local_node.mesh, &target.id, call.types_key);
     target.known_id().is_some_and(|id| id != local_node.id()) && negotiated().is_none()
 }
 
@@ -83,11 +87,11 @@ impl RequestTerms {
     fn build(
         &mut self,
         local_node: &CallingNode,
-        plan: &CallPlan,
+        call: &OutgoingCall,
         args: &mut Arguments<'_>,
     ) -> Result<(Request, Vec<Bytes>), String> {
-        let missing = plan.missing_args(self.key);
-        let encode = || match plan.cast {
+        let missing = call.missing_args(self.key);
+        let encode = || match call.cast {
             Some(CastStep::Ask) => Ok((self.encoding, VectoredBody::default())),
             _ => self.encoding.encode(args, missing),
         };
@@ -95,21 +99,18 @@ impl RequestTerms {
         self.encoding = encoding;
 
         let key = encoding.key(self.key);
-        let mut request = Request::new(plan.wire_id(), key, body.first, self.time_budget);
-        request.headers = encoding.add_fields(&plan.headers);
+        let mut request = Request::new(call.method.wire_id(), key, body.first, self.time_budget);
+        request.headers = encoding.add_fields(&call.headers);
         if matches!(encoding, NegotiatedEncoding::Samples(_)) {
             request.headers.take_field::<CastTerms>();
         }
-        if let Some(options) = &plan.streams {
+        if let Some(options) = &call.streams {
             if let Some(limit) = options.declared_limit {
                 request.headers.set_field(&StreamLimit(limit));
             }
             if options.keeps_deadline {
                 request.headers.set_field(&KeepDeadline);
             }
-        }
-        if let Some(route) = &plan.via.route {
-            route.add_fields(plan, encoding, self.hints(plan), &mut request.headers)?;
         }
         if self.requests_run_time {
             request.headers.set_field(&WantsReport);
@@ -118,13 +119,14 @@ impl RequestTerms {
     }
 
     /// What a proxy needs to know about the call in order to route it without decoding it.
-    fn hints(&self, plan: &CallPlan) -> CallHints {
+    fn hints(&self, call: &OutgoingCall) -> CallHints {
         let is_positional = matches!(self.encoding, NegotiatedEncoding::SameTypes(_));
         CallHints {
-            is_idempotent: plan.idempotent,
-            leaves_if_silent: plan.idempotent && self.has_alternative,
-            has_streams: plan.streams.is_some(),
+            is_idempotent: call.idempotent,
+            leaves_if_silent: call.idempotent && self.has_alternative,
+            has_streams: call.streams.is_some(),
             can_use_names: is_positional && !self.needs_same_types,
+            idle_timeout: call.streams.as_ref().and_then(|streams| streams.idle_timeout),
         }
     }
 }
@@ -140,22 +142,22 @@ impl RemoteAttempt {
     pub(super) fn send(
         &mut self,
         local_node: &CallingNode,
-        plan: &CallPlan,
+        call: &OutgoingCall,
         args: &mut Arguments<'_>,
         send_immediately: Option<(Instant, &Waker)>,
     ) -> Result<(), String> {
-        let (mut request, tail) = self.terms.build(local_node, plan, args)?;
+        let (mut request, tail) = self.terms.build(local_node, call, args)?;
         if let Some(watch) = &self.watch {
             request.moved.clone_from(&watch.extension);
             request.sent.clone_from(&watch.sent);
         }
 
         let node = self.target.id;
-        self.response = if plan.via.route.is_none() && plan.streams.is_none() {
+        self.response = if self.route.is_none() && call.streams.is_none() {
             local_node.mesh.call_vectored(node, request, tail, send_immediately)
         } else {
             let outbound = Outbound { node, request, tail, is_polled: send_immediately.is_some() };
-            self.send_indirectly(local_node, plan, args, outbound, send_immediately)?
+            self.send_indirectly(local_node, call, args, outbound, send_immediately)?
         };
         self.is_waker_registered = self.response.is_sent();
         Ok(())
@@ -166,22 +168,25 @@ impl RemoteAttempt {
     fn send_indirectly(
         &self,
         local_node: &CallingNode,
-        plan: &CallPlan,
+        call: &OutgoingCall,
         args: &mut Arguments<'_>,
         mut outbound: Outbound,
         send_immediately: Option<(Instant, &Waker)>,
     ) -> Result<ResponseFuture, String> {
         // A proxy's route addresses the request to its next hop, or sends the request itself.
         let mesh = &local_node.mesh;
-        if let Some(route) = &plan.via.route {
-            match route.dispatch(mesh, outbound, self.terms.hints(plan))? {
+        if let Some(route) = &self.route {
+            let hints = self.terms.hints(call);
+            outbound.request.method = call.wire_id(&outbound.node, Some(route));
+            route.add_fields(call, self.terms.encoding, hints, &mut outbound.request.headers)?;
+            match route.dispatch(mesh, outbound, hints)? {
                 Dispatch::Send(hop) => outbound = hop,
                 Dispatch::Sent(response) => return Ok(response),
             }
         }
 
         let Outbound { node, request, tail, .. } = outbound;
-        let Some(options) = plan.streams else {
+        let Some(&options) = call.streams.as_deref() else {
             return Ok(mesh.call_vectored(node, request, tail, send_immediately));
         };
 

@@ -21,8 +21,8 @@ use super::RemoteAttempt;
 use crate::call::encoding::encoded_args::Arguments;
 use crate::call::encoding::{NegotiatedEncoding, check_replies};
 use crate::call::outcome::failed::FailedAttempt;
-use crate::call::plan::CallPlan;
 use crate::call::plan::calling_node::CallingNode;
+use crate::call::plan::outgoing::OutgoingCall;
 use crate::call::routing::outcome::Outcome;
 use crate::contract::payload::values::CallPayload;
 use crate::serve::failure::Failure;
@@ -42,28 +42,28 @@ impl RemoteAttempt {
         &mut self,
         response: &Response,
         local_node: &CallingNode,
-        plan: &CallPlan,
+        call: &OutgoingCall,
         payload: &mut dyn CallPayload,
     ) -> Result<Option<NegotiatedEncoding>, Box<FailedAttempt>> {
-        let is_forwarded = plan.via.is_forwarded();
+        let is_to_proxy = self.is_to_proxy();
         match (&response.result, self.terms.encoding) {
             (Ok(samples), NegotiatedEncoding::Samples(theirs)) => {
-                self.encoding_after_samples(samples, theirs, local_node, plan, payload).map(Some)
+                self.encoding_after_samples(samples, theirs, local_node, call, payload).map(Some)
             }
             // The nodes behind the proxy have changed their types since they sent samples.
             (
                 Err(RpcError::Incompatible { theirs }),
                 NegotiatedEncoding::FieldNames(Some(sampled))
                 | NegotiatedEncoding::Samples(sampled),
-            ) if is_forwarded && *theirs != sampled && self.resends < MAX_RESENDS => {
+            ) if is_to_proxy && *theirs != sampled && self.resends < MAX_RESENDS => {
                 Ok(Some(NegotiatedEncoding::Samples(*theirs)))
             }
             (Err(failure), encoding) if self.resends < MAX_RESENDS => {
                 let next = encoding.fallback_after(failure);
                 // Another provider with the same types may have sent its samples already.
-                Ok(match (next, self.history.as_ref().filter(|_| plan.via.is_exclusive())) {
+                Ok(match (next, self.history.as_ref().filter(|_| call.via.is_exclusive())) {
                     (Some(NegotiatedEncoding::Samples(theirs)), Some(history)) => {
-                        history.encoding_for_types(theirs, plan.types_key).or(next)
+                        history.encoding_for_types(theirs, call.types_key).or(next)
                     }
                     _ => next,
                 })
@@ -80,28 +80,28 @@ impl RemoteAttempt {
         samples: &Bytes,
         theirs: [u8; 8],
         local_node: &CallingNode,
-        plan: &CallPlan,
+        call: &OutgoingCall,
         payload: &mut dyn CallPayload,
     ) -> Result<NegotiatedEncoding, Box<FailedAttempt>> {
-        let mut check = || check_replies(samples, plan.method.info(), payload);
-        let checked = match self.history.as_ref().filter(|_| plan.via.is_exclusive()) {
-            Some(history) => history.check_samples(theirs, plan.types_key, samples, check),
+        let mut check = || check_replies(samples, call.method.info(), payload);
+        let checked = match self.history.as_ref().filter(|_| call.via.is_exclusive()) {
+            Some(history) => history.check_samples(theirs, call.types_key, samples, check),
             None => check(),
         };
         let Err(why) = checked else { return Ok(NegotiatedEncoding::FieldNames(Some(theirs))) };
 
         // This node cannot decode the replies of that node.
-        if !plan.via.is_forwarded() {
+        if !self.is_to_proxy() {
             // The next call requests samples first.
-            self.cache_encoding(local_node, plan);
+            self.cache_encoding(local_node, call);
         } else if !self.terms.needs_same_types {
             // Another node behind the proxy may have the caller's types.
             self.terms.needs_same_types = true;
-            return Ok(NegotiatedEncoding::initial(plan.types_key));
+            return Ok(NegotiatedEncoding::initial(call.types_key));
         }
 
         self.report_outcome(Outcome::Inconclusive);
-        Err(self.failed_attempt(Failure::IncompatibleReplies { theirs, why }, local_node, plan))
+        Err(self.failed_attempt(Failure::IncompatibleReplies { theirs, why }, local_node, call))
     }
 
     /// Resends the call in another encoding. Nothing has run on the node yet.
@@ -109,25 +109,25 @@ impl RemoteAttempt {
     pub(super) fn resend(
         &mut self,
         local_node: &CallingNode,
-        plan: &CallPlan,
+        call: &OutgoingCall,
         args: &mut Arguments<'_>,
         cx: &Context<'_>,
     ) -> Result<(), String> {
         self.resends += 1;
         if !matches!(self.terms.encoding, NegotiatedEncoding::Samples(_)) {
-            self.cache_encoding(local_node, plan);
+            self.cache_encoding(local_node, call);
         }
 
-        self.send(local_node, plan, args, Some((Instant::now(), cx.waker())))
+        self.send(local_node, call, args, Some((Instant::now(), cx.waker())))
     }
 
     /// Makes later calls to this node start with the request's current encoding.
-    fn cache_encoding(&self, local_node: &CallingNode, plan: &CallPlan) {
-        if let Some(history) = self.history.as_ref().filter(|_| !plan.via.is_exclusive()) {
+    fn cache_encoding(&self, local_node: &CallingNode, call: &OutgoingCall) {
+        if let Some(history) = self.history.as_ref().filter(|_| !call.via.is_exclusive()) {
             history.set_encoding(
                 &local_node.mesh,
                 self.target.id,
-                plan.types_key,
+                call.types_key,
                 self.terms.encoding,
             );
         }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use macula::rpc::{self, Headers, Phase, Reason, ReplyItems, Response, RpcError};
+use macula::rpc::{self, Answer, Headers, Phase, Reason, ReplyItems, Response, RpcError};
 use tokio::time::Instant;
 
 use super::RemoteAttempt;
@@ -12,8 +12,8 @@ use crate::call::attempt::AttemptResult;
 use crate::call::encoding::NegotiatedEncoding;
 use crate::call::outcome::failed::FailedAttempt;
 use crate::call::plan::calling_node::CallingNode;
+use crate::call::plan::outgoing::{CastStep, OutgoingCall};
 use crate::call::plan::tracked::{TrackedAttempt, take_load_report};
-use crate::call::plan::{CallPlan, CastStep};
 use crate::call::routing::failover::rules_out_crash;
 use crate::call::routing::outcome::Outcome;
 use crate::call::streams::source::{OpenedItems, OpenedStream, StreamOrigin};
@@ -34,7 +34,7 @@ impl RemoteAttempt {
         &mut self,
         response: Response,
         local_node: &Arc<CallingNode>,
-        plan: &CallPlan,
+        call: &OutgoingCall,
         payload: &mut dyn CallPayload,
     ) -> AttemptResult {
         let Response { result, mut headers, term, load } = response;
@@ -42,23 +42,25 @@ impl RemoteAttempt {
         self.terms.time_budget = term;
 
         if let Some(items) = self.response.take_items() {
-            self.open_stream(items, local_node, plan, payload);
-            self.record_reply(plan, Instant::now(), None);
+            self.open_stream(items, local_node, call, payload);
+            self.record_reply(call, Instant::now(), None);
+            payload.keep_answer(Answer { body: Bytes::new(), headers: headers.clone() });
             return Ok(headers);
         }
 
+        let mut kept = None;
         let failure = match result {
-            Ok(_) if plan.cast == Some(CastStep::Ask) => {
+            Ok(_) if call.cast == Some(CastStep::Ask) => {
                 self.report_outcome(Outcome::Inconclusive);
                 return Ok(headers);
             }
             Ok(body) => {
-                self.take_reports(&mut headers, plan);
-                match self.read_reply(&body, &mut headers, local_node, plan, payload) {
+                self.take_reports(&mut headers, call);
+                match self.read_reply(&body, &mut headers, local_node, call, payload) {
                     Ok(()) => {
                         let is_error = payload.is_error();
                         let at = self.response.replied().unwrap_or_else(Instant::now);
-                        self.record_reply(plan, at, is_error.then_some(&mut *payload));
+                        self.record_reply(call, at, is_error.then_some(&mut *payload));
                         return Ok(headers);
                     }
                     Err(reason) => {
@@ -73,6 +75,11 @@ impl RemoteAttempt {
                 self.record_unanswered_latency();
                 self.report_outcome(Outcome::from_error(&error, has_replied));
                 match headers.field() {
+                    // The caller of a forwarded call interprets the error.
+                    _ if call.is_forwarded() => {
+                        kept = Some((error.clone(), headers.clone()));
+                        Failure::Rpc(error)
+                    }
                     Some(Reason::Unavailable(why)) if error == RpcError::Draining => {
                         let executed = false;
                         *Failure::refused(Refusal::from_remote_reason(&why), executed)
@@ -82,7 +89,8 @@ impl RemoteAttempt {
             }
         };
 
-        let mut failed = self.failed_attempt(failure, local_node, plan);
+        let mut failed = self.failed_attempt(failure, local_node, call);
+        failed.response = kept;
         // Failover limits how many nodes a call may lose, in case the call itself crashes them. The
         // node does not count as lost if the headers show that it has not crashed.
         if let Some(retry) = &mut failed.retry {
@@ -126,14 +134,14 @@ impl RemoteAttempt {
         &mut self,
         items: Box<ReplyItems>,
         local_node: &Arc<CallingNode>,
-        plan: &CallPlan,
+        call: &OutgoingCall,
         payload: &mut dyn CallPayload,
     ) {
         let track = |(router, ticket)| TrackedAttempt::new(router, self.target.clone(), ticket);
         let origin = StreamOrigin {
-            tracked: plan.router().zip(self.ticket.take()).map(track),
+            tracked: call.router().zip(self.ticket.take()).map(track),
             local_node: Some(Arc::clone(local_node)),
-            method: plan.method.clone(),
+            method: call.method.clone(),
             node: self.target.clone(),
             path: path_to(&local_node.mesh, &self.target.id),
             began: self.began,
@@ -141,21 +149,24 @@ impl RemoteAttempt {
 
         let codec = self.terms.encoding.codec();
         let items = OpenedItems::Remote { items, codec, input: payload.input() };
-        payload.open(&mut Some(OpenedStream::new(items, origin, plan)));
+        payload.open(&mut Some(OpenedStream::new(items, origin, call)));
     }
 
     /// Moves the run time and the load that the request asked for from the headers to the router.
     #[inline]
-    fn take_reports(&self, headers: &mut Headers, plan: &CallPlan) {
+    fn take_reports(&self, headers: &mut Headers, call: &OutgoingCall) {
         let history = self.history.as_ref().filter(|_| self.terms.requests_run_time);
         let Some(router) = history.map(|history| &history.router) else { return };
 
-        router.batcher.set_run_time(headers.take_field().map(|RunTime(micros)| micros));
+        let run_time = headers.take_field().map(|RunTime(micros)| micros);
+        if !call.is_forwarded() {
+            router.batcher.set_run_time(run_time);
+        }
 
         if self.requests_load() {
-            let deadline = plan.time_budget.deadline();
+            let deadline = call.time_budget.deadline();
             let now = Instant::now();
-            let is_late = router.is_reply_late(plan.policy, self.began, deadline, now);
+            let is_late = router.is_reply_late(call.policy, self.began, deadline, now);
             take_load_report(router, &self.target.id, headers, now, is_late);
         } else {
             headers.take_field::<LoadReport>();
@@ -168,9 +179,14 @@ impl RemoteAttempt {
         body: &Bytes,
         headers: &mut Headers,
         local_node: &CallingNode,
-        plan: &CallPlan,
+        call: &OutgoingCall,
         payload: &mut dyn CallPayload,
     ) -> Result<(), String> {
+        if call.is_forwarded() {
+            payload.keep_answer(Answer { body: body.clone(), headers: std::mem::take(headers) });
+            return Ok(());
+        }
+
         let codec = match headers.checked_field().map_err(|error| error.to_string())? {
             Some(Encoding::Cbor) => CallCodec::Cbor,
             Some(Encoding::Json) | None => self.terms.encoding.codec(),
@@ -179,7 +195,7 @@ impl RemoteAttempt {
         headers.take_field::<MethodError>();
 
         let log = Some(&local_node.dropped_fields);
-        DroppedFieldLog::check_call(log, plan.method.info(), codec, || {
+        DroppedFieldLog::check_call(log, call.method.info(), codec, || {
             codec.read_reply(body, payload)
         })
     }
@@ -200,15 +216,15 @@ impl RemoteAttempt {
         body: &Bytes,
         at: Instant,
         local_node: &CallingNode,
-        plan: &CallPlan,
+        call: &OutgoingCall,
         payload: &mut dyn CallPayload,
     ) -> Result<Duration, Box<FailedAttempt>> {
         if let Err(reason) = CallCodec::Postcard.read_reply(body, payload) {
             self.report_outcome(Outcome::Completed);
-            return Err(self.failed_attempt(Failure::Undecodable(reason), local_node, plan));
+            return Err(self.failed_attempt(Failure::Undecodable(reason), local_node, call));
         }
 
-        Ok(self.record_reply(plan, at, None))
+        Ok(self.record_reply(call, at, None))
     }
 
     /// Reports a reply to the router, the latency estimate and the statistics. `error` holds the
@@ -216,19 +232,17 @@ impl RemoteAttempt {
     #[inline]
     pub(in crate::call::attempt) fn record_reply(
         &mut self,
-        plan: &CallPlan,
+        call: &OutgoingCall,
         at: Instant,
         error: Option<&mut dyn CallPayload>,
     ) -> Duration {
         let elapsed = at.saturating_duration_since(self.began);
-        let Some(history) = &plan.history else { return elapsed };
+        let Some(history) = call.attempt_history() else { return elapsed };
         self.ticket.take_if(|ticket| history.router.ignores_success(*ticket));
         self.report_outcome(Outcome::from_reply(error.is_some()));
 
         history.latency.observe(&self.target.id, elapsed);
-        if let Some(recorder) = plan.recorder() {
-            recorder.replied(&self.target, elapsed, at, error);
-        }
+        call.recorder().replied(&self.target, elapsed, at, error);
         elapsed
     }
 }

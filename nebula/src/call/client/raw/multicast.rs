@@ -42,11 +42,11 @@ impl<'a, V: Wire> RawCall<'a, V> {
             let prepare = async move {
                 let client_state = ClientState::by_name(local_node, &method);
                 let target = to.to_call_target();
-                let spec = CallSpec { options, target, ..CallSpec::new(&client_state, method) };
+                let mut spec = CallSpec { options, target, ..CallSpec::new(&client_state, method) };
                 let new_reply_payload =
                     || -> Box<dyn CallPayload> { Box::new(JsonPayload::<V>::new(None)) };
                 let payload = Box::new(JsonPayload::new(Some(args)));
-                PreparedCall::new(spec, payload, new_reply_payload, kind)
+                PreparedCall::new(&mut spec, payload, new_reply_payload, kind)
                     .await
                     .with_rejection(rejection)
             };

@@ -261,17 +261,19 @@ impl<'a> RollingScheduler<'a> {
         let Self { prepared, nodes, unicast, .. } = self;
         let node = &nodes[index];
         let unicast = unicast.as_mut().filter(|_| !prepared.call.targets.is_absent(node));
-        let started = match (unicast.zip(prepared.plan()), route) {
+        let started = match (unicast.zip(prepared.shared_call()), route) {
             // An upload makes a call of its own, if the route allows that.
-            (Some((unicast, plan)), route) => match route.as_ref().or(plan.via.route.as_ref()) {
-                Some(_) if plan.via.is_forwarded() => {
-                    let problem = "cannot roll an upload out to other clusters";
-                    Err(CallError::NoProvider(plan.empty_report().with_fatal_error(problem)))
+            (Some((unicast, call)), route) => {
+                match route.as_ref().or(prepared.call.targets.route(index)) {
+                    Some(route) if route.chooses_provider() => {
+                        let problem = "cannot roll an upload out to other clusters";
+                        Err(CallError::NoProvider(call.empty_report().with_fatal_error(problem)))
+                    }
+                    Some(route) => route.check(call, node, Launch::Rolling).map(|()| unicast(node)),
+                    None => Ok(unicast(node)),
                 }
-                Some(route) => route.check(plan, node, Launch::Rolling).map(|()| unicast(node)),
-                None => Ok(unicast(node)),
-            },
-            (None, route) => prepared.call.roll_to(index, node, route),
+            }
+            (None, route) => prepared.call.roll_to(index, node, route.as_ref()),
         };
 
         let reply = started.unwrap_or_else(|error| ready(Err(error)).boxed());

@@ -16,8 +16,8 @@ use tokio_util::sync::CancellationToken;
 use crate::call::error::CallError;
 use crate::call::error::attempt::Executed;
 use crate::call::multicast::prepared::PreparedCall;
-use crate::call::plan::CallPlan;
 use crate::call::plan::calling_node::CallingNode;
+use crate::call::plan::outgoing::OutgoingCall;
 use crate::call::plan::proxy::{ProxyRoute, Relocated};
 use crate::call::reply::NodeRef;
 
@@ -26,7 +26,8 @@ const MAX_RELOCATIONS: u8 = 4;
 
 pub(crate) struct Relocator {
     local_node: Arc<CallingNode>,
-    plan: Arc<CallPlan>,
+    call: OutgoingCall,
+    route: Arc<dyn ProxyRoute>,
     /// The targets that have been looked up again, by index.
     history: BTreeMap<usize, Relocations>,
     /// The new ids of restarted nodes, each of which is called once.
@@ -47,7 +48,8 @@ impl Relocator {
     /// Returns `None` unless the targets are behind an exclusive proxy.
     pub(crate) fn new(prepared: &PreparedCall) -> Option<Self> {
         Some(Self {
-            plan: Arc::clone(prepared.plan().filter(|plan| plan.via.is_exclusive())?),
+            call: prepared.shared_call().filter(|call| call.via.is_exclusive())?.clone(),
+            route: Arc::clone(prepared.call.targets.route(0)?),
             local_node: prepared.call.local_node.clone()?,
             history: BTreeMap::new(),
             successors: BTreeSet::new(),
@@ -67,13 +69,13 @@ impl Relocator {
     ) -> Result<BoxFuture<'static, (Option<Relocated>, CallError)>, CallError> {
         let Relocations { count, earlier } = self.history.remove(&index).unwrap_or_default();
         let may_retry = matches!(error, CallError::NoProvider(_) | CallError::Disconnected(_))
-            && (error.executed() == Executed::No || self.plan.idempotent);
+            && (error.executed() == Executed::No || self.call.idempotent);
         // An earlier attempt that may have run must not be hidden by one that has not.
         let error = earlier.filter(|_| error.executed() == Executed::No).unwrap_or(error);
 
-        let route = self.plan.via.route.clone().filter(|_| may_retry && count < MAX_RELOCATIONS);
+        let route = (may_retry && count < MAX_RELOCATIONS).then(|| Arc::clone(&self.route));
         let relocate = |route: Arc<dyn ProxyRoute>| {
-            route.relocate(Arc::clone(&self.local_node), &self.plan, target)
+            route.relocate(Arc::clone(&self.local_node), &self.call, target)
         };
         let Some(search) = route.and_then(relocate) else { return Err(error) };
 

@@ -12,11 +12,11 @@ use macula::identity::NodeId;
 use tokio::time::Instant;
 
 use crate::call::candidates::names::{newest, with_name};
-use crate::call::candidates::query::ProviderQuery;
 use crate::call::multicast::prepared::PreparedCall;
 use crate::call::multicast::targets::wait_for_cluster_change;
-use crate::call::plan::CallPlan;
 use crate::call::plan::calling_node::CallingNode;
+use crate::call::plan::outgoing::OutgoingCall;
+use crate::call::plan::proxy::ProviderQuery;
 use crate::call::reply::NodeRef;
 use crate::contract::info::ProviderWaitLimit;
 
@@ -26,7 +26,7 @@ const PING_TIMEOUT: Duration = Duration::from_millis(500);
 
 pub(crate) struct Successors {
     local_node: Arc<CallingNode>,
-    plan: Arc<CallPlan>,
+    call: OutgoingCall,
     /// The eligible nodes in `view`, sorted by name.
     eligible: Vec<NodeRef>,
     /// The view from which `eligible` was computed. Only its address is compared.
@@ -40,10 +40,10 @@ impl Successors {
     pub(crate) fn new(prepared: &PreparedCall) -> Option<Self> {
         let targets = &prepared.call.targets;
         let has_names = (targets.roster.is_some() || targets.replicas.is_some())
-            && !prepared.plan()?.via.is_exclusive();
+            && !prepared.shared_call()?.via.is_exclusive();
         Some(Self {
             local_node: prepared.call.local_node.clone().filter(|_| has_names)?,
-            plan: Arc::clone(prepared.plan()?),
+            call: prepared.shared_call()?.clone(),
             eligible: Vec::new(),
             view: Weak::new(),
             assigned: targets.nodes.iter().map(|node| node.id).collect(),
@@ -53,14 +53,14 @@ impl Successors {
     /// Returns the node that has replaced `target`, or else `target`. If neither is eligible, waits
     /// up to `max_wait` for one to appear. Cancel safe.
     pub(crate) async fn resolve(&mut self, target: &NodeRef) -> NodeRef {
-        let Self { local_node, plan, eligible, view, assigned } = self;
+        let Self { local_node, call, eligible, view, assigned } = self;
         let mesh = &local_node.mesh;
-        let until = Instant::now() + max_wait(plan, target);
+        let until = Instant::now() + max_wait(call, target);
         loop {
             let revision = local_node.live.revision();
             let current = mesh.view();
             if view.as_ptr() != Arc::as_ptr(&current) {
-                *eligible = ProviderQuery { local_node, plan }.find(&current).nodes;
+                *eligible = ProviderQuery { local_node, call }.find(&current).nodes;
                 *view = Arc::downgrade(&current);
             }
 
@@ -77,7 +77,7 @@ impl Successors {
 
             if is_eligible
                 || Instant::now() >= until
-                || wait_for_cluster_change(local_node, plan, revision, until).await.is_err()
+                || wait_for_cluster_change(local_node, call, revision, until).await.is_err()
             {
                 return target.clone();
             }
@@ -86,9 +86,9 @@ impl Successors {
 }
 
 /// How long a rolling call waits for a target that is gone at its turn.
-pub(crate) fn max_wait(plan: &CallPlan, target: &NodeRef) -> Duration {
-    let timeout = plan.time_budget.deadline().saturating_duration_since(plan.started);
-    match plan.wait {
+pub(crate) fn max_wait(call: &OutgoingCall, target: &NodeRef) -> Duration {
+    let timeout = call.time_budget.deadline().saturating_duration_since(call.started);
+    match call.wait {
         ProviderWaitLimit::UntilDeadline => timeout,
         ProviderWaitLimit::WhileLikely if target.known_id().is_some() => {
             timeout.min(RESTART_TIMEOUT)

@@ -46,7 +46,7 @@ fn fan_out_returns_one_entry_for_each_target_in_their_order() {
         fanout.on_reply(2, Ok(3), MS, true);
         fanout.on_reply(0, Ok(1), MS, false);
         let log = |_, node: &NodeRef| AttemptLog::from(attempt(&node.name, Executed::Unknown));
-        let replies = fanout.into_replies(9 * MS, log);
+        let replies = fanout.into_replies(|index, node| (9 * MS, log(index, node)));
         assert_eq!(replies.ok().collect::<Vec<_>>(), [&1, &3]);
         let silent = replies.get("n2@h").unwrap().clone();
         assert_eq!(silent.elapsed, 9 * MS);
@@ -61,8 +61,8 @@ fn all_of(nodes: u8) -> FanoutMachine<u8, ()> {
     FanoutMachine::all((1..=nodes).map(node).collect::<Vec<_>>(), || unreachable!()).unwrap()
 }
 
-fn no_log(_: usize, _: &NodeRef) -> AttemptLog {
-    AttemptLog::default()
+fn no_log(_: usize, _: &NodeRef) -> (Duration, AttemptLog) {
+    (MS, AttemptLog::default())
 }
 
 #[test]
@@ -84,7 +84,7 @@ fn all_is_decided_by_the_last_reply() {
     assert_eq!(all.on_reply(1, Ok(2), MS, true), None);
     assert_eq!(all.on_reply(1, Ok(9), MS, true), None);
     assert_eq!(all.on_reply(0, Err(CallError::App(())), MS, true), Some(FanoutDecision::Reached));
-    let replies = all.into_replies(2 * MS, no_log);
+    let replies = all.into_replies(no_log);
     assert_eq!(replies.ok().collect::<Vec<_>>(), [&2]);
     assert_eq!((replies.len(), replies.failures().count()), (2, 1));
 }
@@ -95,24 +95,10 @@ fn all_lists_unresponsive_nodes_after_the_deadline() {
     assert_eq!(all.on_reply(1, Ok(2), MS, true), None);
     all.on_deadline();
     assert_eq!(all.on_reply(0, Ok(1), MS, true), None, "too late");
-    let replies = all.into_replies(5 * MS, no_log);
+    let replies = all.into_replies(no_log);
     let silent: Vec<_> = replies.failures().map(|(node, error)| (node, error.clone())).collect();
     let deadline = || CallError::Deadline(AttemptLog::default());
     assert_eq!(silent, [(&node(1), deadline()), (&node(3), deadline())]);
-}
-
-#[test]
-fn all_stream_yields_each_entry_once() {
-    let mut all = all_of(3);
-    let mut streamed = Vec::new();
-    for index in [2, 0] {
-        assert_eq!(all.on_reply(index, Ok(0), MS, true), None);
-        streamed.extend(all.drain());
-    }
-    all.on_deadline();
-    streamed.extend(all.into_replies(5 * MS, no_log));
-    let nodes: Vec<_> = streamed.iter().map(|entry| entry.node.clone()).collect();
-    assert_eq!(nodes, [node(3), node(1), node(2)]);
 }
 
 #[test]
@@ -143,7 +129,7 @@ fn first_success_wins_and_the_last_failure_decides() {
             assert_eq!(first.on_reply(*index, Ok(99), MS, true), None, "duplicate");
         }
         first.on_deadline();
-        match (winner, first.into_first(9 * MS, |_, _| AttemptLog::default())) {
+        match (winner, first.into_first(no_log)) {
             (Some(winner), Ok(reply)) => {
                 assert_eq!(reply.node, node(order[winner] as u8));
                 assert_eq!(reply.value, order[winner]);
@@ -164,5 +150,5 @@ fn first_ignores_results_after_the_deadline() {
     assert_eq!(*first.targets, [node(1)]);
     first.on_deadline();
     assert_eq!(first.on_reply(0, Ok(1), MS, true), None);
-    assert!(first.into_first(MS, |_, _| AttemptLog::default()).is_err());
+    assert!(first.into_first(no_log).is_err());
 }

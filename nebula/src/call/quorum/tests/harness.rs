@@ -95,7 +95,7 @@ impl Strategy {
     }
 
     pub(super) fn all(count: usize) -> Result<Self, NoTarget> {
-        let end = |all: Machine| listed(Kind::All, &all.into_replies(after(END), unanswered_log));
+        let end = |all: Machine| listed(Kind::All, &all.into_replies(unanswered_log));
         Ok(Self(Machine::all(nodes(count), why)?, end))
     }
 
@@ -124,7 +124,7 @@ pub(super) fn why() -> CandidateReport {
 }
 
 fn end_of_quorum(quorum: Machine) -> End {
-    match quorum.into_votes(after(END), unanswered_log) {
+    match quorum.into_votes(unanswered_log) {
         Ok(votes) => {
             assert_eq!(votes.successes().len(), votes.required());
             let said = |(index, shown)| match shown {
@@ -150,7 +150,7 @@ fn end_of_quorum(quorum: Machine) -> End {
 }
 
 fn end_of_first(first: Machine) -> End {
-    match first.into_first(after(END), unanswered_log) {
+    match first.into_first(unanswered_log) {
         Ok(reply) => match shown(&Entry::from(reply)) {
             (index, FinalResult::Received(ReplyKind::Success, step)) => End::First(index, step),
             other => panic!("unexpected first success: {other:?}"),
@@ -170,9 +170,9 @@ fn after(step: u32) -> Duration {
 }
 
 /// Returns an attempt log that is unique to this node.
-fn unanswered_log(index: usize, node: &NodeRef) -> AttemptLog {
+fn unanswered_log(index: usize, node: &NodeRef) -> (Duration, AttemptLog) {
     assert_eq!(usize::from(node.id.as_bytes()[0]), index);
-    AttemptLog::from(attempt(&node.name, Executed::Unknown))
+    (after(END), AttemptLog::from(attempt(&node.name, Executed::Unknown)))
 }
 
 /// Returns the node of an entry, and its result.

@@ -13,7 +13,7 @@ use std::task::Poll;
 use futures_util::FutureExt as _;
 use futures_util::future::select_all;
 use macula::identity::NodeId;
-use macula::rpc::{self, CastTerms, CastWindow, DeadlineBudget, Progress};
+use macula::rpc::{self, CastTerms, CastWindow, Progress};
 use nebula_util::discard::Discard as _;
 use tokio::time::{Instant, timeout};
 
@@ -27,12 +27,10 @@ use crate::call::error::attempt_log::AttemptLog;
 use crate::call::outcome::failed::FailedAttempt;
 use crate::call::plan::calling_node::CallingNode;
 use crate::call::plan::credits::{Credit, CreditWait, NoCredit, RECHECK_INTERVAL, Window};
-use crate::call::plan::{CallPlan, CastStep};
+use crate::call::plan::outgoing::{CastStep, OutgoingCall};
 use crate::call::providers::peers::Racer;
 use crate::call::routing::failover::FailoverMachine;
 use crate::call::routing::race::{InFlight, State};
-use crate::contract::info::ProviderWaitLimit;
-use crate::contract::info::limits::TIMEOUT_MAX;
 use crate::contract::info::policy::Policy;
 use crate::contract::payload::values::CallPayload;
 
@@ -47,19 +45,7 @@ pub(in crate::call) struct Blocked {
     next: Option<Arc<Window>>,
 }
 
-impl CallPlan {
-    /// Turns the plan into that of a cast that has returned `Ok`: admitted work without a caller,
-    /// which waits for a provider that runs it.
-    pub(crate) fn send_as_cast(&mut self) {
-        self.cast = Some(CastStep::Send);
-        self.started = Instant::now();
-        self.time_budget = DeadlineBudget::fixed(self.started + TIMEOUT_MAX);
-        self.cancellation = None;
-        self.wait = ProviderWaitLimit::UntilDeadline;
-        self.waits_for_capacity = true;
-        self.is_nested = true;
-    }
-
+impl OutgoingCall {
     /// The window of a provider. The local service renews its own without a request.
     fn window(
         &self,
@@ -78,9 +64,13 @@ impl CallPlan {
 }
 
 impl CallDriver {
+    pub(in crate::call) fn call(&self) -> &OutgoingCall {
+        &self.call
+    }
+
     /// Makes the local service the only candidate.
     pub(in crate::call) fn use_local(&mut self, node: &CallingNode) -> Result<(), CallError> {
-        self.use_candidates(Ok(Candidates::new(node, &self.plan, [node.node_ref()].into())))
+        self.use_candidates(Ok(Candidates::new(node, &self.call, [node.node_ref()].into())))
     }
 
     /// Takes a credit of the best provider that has one, and directs the first attempt there. A cast
@@ -90,20 +80,20 @@ impl CallDriver {
         node: &CallingNode,
         terms: CastTerms,
         queue: Option<&Window>,
+        now: Instant,
     ) -> Result<Credit, Blocked> {
-        let Self { plan, candidates, route, .. } = self;
-        let now = Instant::now();
+        let Self { call, candidates, route, .. } = self;
         let first = route.first().and_then(|index| candidates.nodes.get(index));
         if let Some(first) = first.filter(|_| queue.is_none())
-            && let Ok(credit) = plan.window(node, first.id, terms, now).take(false, now)
+            && let Ok(credit) = call.window(node, first.id, terms, now).take(false, now)
         {
             return Ok(credit);
         }
 
         // A cast with a key or a replica set leaves its first choice only if that node fails.
-        let providers = candidates.providers(Some(node), plan).ok_or_else(Blocked::default)?;
+        let providers = candidates.providers(call).ok_or_else(Blocked::default)?;
         let is_bound =
-            matches!(plan.policy, Policy::Sticky(_) | Policy::Pinned(_)) || plan.uses_replica_order;
+            matches!(call.policy, Policy::Sticky(_) | Policy::Pinned(_)) || call.uses_replica_order;
         let choices = route.next_choices(&providers).len();
         let choices = if is_bound { choices.min(1) } else { choices };
         let mut ids = Vec::from_iter(route.untried(&providers).iter().map(|choice| choice.node));
@@ -115,11 +105,11 @@ impl CallDriver {
             if full.len() == MAX_CHOICES || (rank >= choices && !full.is_empty()) {
                 break;
             }
-            let window = plan.window(node, id, terms, now);
+            let window = call.window(node, id, terms, now);
             match window.take(queue.is_some(), now) {
                 Ok(credit) => {
                     // Casts to an actor follow the route of its calls, whoever has granted the credit.
-                    route.demote(|other| other.node != id && !plan.policy.is_pinned());
+                    route.demote(|other| other.node != id && !call.policy.is_pinned());
                     return Ok(credit);
                 }
                 Err(NoCredit::Full) => full.push(window),
@@ -136,7 +126,7 @@ impl CallDriver {
         mut self: Box<Self>,
         node: &CallingNode,
         terms: CastTerms,
-        wait: &CreditWait,
+        wait: CreditWait,
         payload: &mut dyn CallPayload,
         stays_local: bool,
     ) -> Result<(Box<Self>, Credit), CallError> {
@@ -146,7 +136,8 @@ impl CallDriver {
 
         loop {
             let queue = head.as_ref().map(|(window, _)| &**window);
-            let Blocked { full, next } = match self.take_credit(node, terms, queue) {
+            let Blocked { full, next } = match self.take_credit(node, terms, queue, Instant::now())
+            {
                 Err(blocked) => blocked,
                 Ok(credit) => {
                     queue.inspect(|queue| queue.share_progress_of(&credit.window));
@@ -165,7 +156,7 @@ impl CallDriver {
                     head = Some((Arc::clone(best), lock));
                 }),
                 Some(_) if next.is_some() => {
-                    self.plan.time_budget = wait.budget(best);
+                    self.call.time_budget = wait.budget(best);
                     self =
                         self.ask(best, terms, payload).await.inspect_err(|_| best.note_stall())?;
                     best.refuse_unless_leased(Instant::now());
@@ -183,7 +174,7 @@ impl CallDriver {
             waited?;
 
             if !stays_local {
-                self.plan.time_budget = wait.budget(best);
+                self.call.time_budget = wait.budget(best);
                 self = self.route_again(node).await?;
             }
         }
@@ -192,14 +183,14 @@ impl CallDriver {
     /// Accepts a partial view, and keeps a picked node while that is a responsive candidate. A cast
     /// that left its queue in every iteration would never sleep.
     async fn route_again(mut self: Box<Self>, node: &CallingNode) -> Result<Box<Self>, CallError> {
-        let Self { plan, candidates, repick, .. } = &mut *self;
-        plan.local = node.local_service_for(&plan.method);
+        let Self { call, candidates, repick, .. } = &mut *self;
+        call.refresh_local();
         if repick.as_ref().is_some_and(|pick| pick.has_untried) && candidates.are_unresponsive(node)
         {
-            Candidates::pick_again(node, plan, repick, UnusedPicks::Skip);
+            Candidates::pick_again(call, repick, UnusedPicks::Skip);
         }
 
-        match Candidates::find_now(node, plan) {
+        match Candidates::find_now(node, call) {
             Err(_) => self.search(None, None).await,
             found => self.use_candidates(found).map(|()| self),
         }
@@ -213,10 +204,10 @@ impl CallDriver {
         payload: &mut dyn CallPayload,
     ) -> Result<Box<Self>, CallError> {
         let ticket = self.sequencer_ticket.take();
-        let headers = take(&mut self.plan.headers);
-        let is_idempotent = replace(&mut self.plan.idempotent, true);
-        self.plan.headers.set_field(&terms);
-        self.plan.cast = Some(CastStep::Ask);
+        let headers = take(&mut self.call.headers);
+        let is_idempotent = replace(&mut self.call.idempotent, true);
+        self.call.headers.set_field(&terms);
+        self.call.cast = Some(CastStep::Ask);
         self.log = AttemptLog::running_nothing();
         self.is_just_started = false;
         self.route.failover.idempotent = true;
@@ -234,9 +225,9 @@ impl CallDriver {
         // The cast starts afresh, with the candidates among which the request has found its answer.
         self.end_attempts();
         self.sequencer_ticket = ticket;
-        self.plan.headers = headers;
-        self.plan.idempotent = is_idempotent;
-        self.plan.cast = None;
+        self.call.headers = headers;
+        self.call.idempotent = is_idempotent;
+        self.call.cast = None;
         self.route.failover = FailoverMachine::default();
         self.racer = Racer::default();
         self.verdict = None;
@@ -245,9 +236,9 @@ impl CallDriver {
     }
 
     /// Prepares the attempts of a cast that has this credit.
-    pub(in crate::call) fn use_credit(&mut self, credit: &Credit, terms: CastTerms) {
-        credit.window.add_terms(terms, &mut self.plan.headers);
-        self.plan.send_as_cast();
+    pub(in crate::call) fn use_credit(&mut self, credit: &Credit, terms: CastTerms, now: Instant) {
+        credit.window.add_terms(terms, &mut self.call.headers);
+        self.call.restart_as_cast(now);
     }
 
     /// A cast that was only turned away is retried without limit, and one that has timed out never.
@@ -255,7 +246,7 @@ impl CallDriver {
     pub(super) fn apply_cast_rules(&self, failed: &mut FailedAttempt) {
         use Outcome::{Draining, NotServed, Overloaded, TimedOut, Unreachable};
 
-        failed.time_budget = self.plan.time_budget;
+        failed.time_budget = self.call.time_budget;
         match (failed.attempt.executed, &failed.attempt.outcome, &mut failed.retry) {
             (
                 Executed::No,
@@ -277,18 +268,28 @@ impl CallDriver {
 
     /// Resolves with the time of a cast's success, without decoding it, or with `None` if the cast
     /// needs a full poll. The waker of the last full poll stays registered.
-    pub(in crate::call) fn poll_cast_in_place(&mut self) -> Poll<Option<Instant>> {
+    pub(in crate::call) fn poll_cast_in_place(
+        &mut self,
+        credit: Option<&Credit>,
+    ) -> Poll<Option<Instant>> {
         let is_usual = self.hedged.is_none()
-            && self.plan.failover_if.is_none()
+            && self.call.failover_if.is_none()
             && self.racer.race().state() == State::Running;
-        let (true, Some(attempt), Some(node)) = (is_usual, &mut self.running, &self.local_node)
+        let (true, Some(attempt), Some(node)) =
+            (is_usual, &mut self.running, &self.call.local_node)
         else {
             return Poll::Ready(None);
         };
 
-        if let Some((_, elapsed)) = attempt.take_success(&self.plan) {
+        if let Some((_, elapsed)) = attempt.take_success(&self.call) {
             let at = attempt.began() + elapsed;
-            node.cast_windows.of_provider(&self.plan, attempt.progress().0).renew(None, at);
+
+            // After a failover, the credit is that of another provider.
+            let provider = attempt.progress().0;
+            match credit.filter(|credit| credit.window.provider == Some(provider)) {
+                Some(credit) => credit.window.renew(None, at),
+                None => node.cast_windows.of_provider(&self.call, provider).renew(None, at),
+            }
             self.running = None;
             return Poll::Ready(Some(at));
         }

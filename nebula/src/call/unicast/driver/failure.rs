@@ -16,9 +16,8 @@ use crate::call::encoding::encoded_args::is_input_taken;
 use crate::call::error::CallError;
 use crate::call::error::attempt::Executed;
 use crate::call::error::attempt_log::AttemptLog;
-use crate::call::outcome::counters;
 use crate::call::outcome::failed::FailedAttempt;
-use crate::call::plan::{CastStep, TargetFilter};
+use crate::call::plan::outgoing::{CastStep, TargetFilter};
 use crate::call::routing::failover::{MAX_ATTEMPTS, RetryDecision, RetryInfo, RetryLimit};
 use crate::call::routing::race::InFlight;
 use crate::contract::payload::values::CallPayload;
@@ -28,8 +27,8 @@ pub(super) enum NotStarted {
     /// The deadline has passed.
     NoTime,
     NoCandidate,
-    /// The arguments cannot be sent.
-    Unsent(AttemptLog),
+    /// The arguments cannot be sent, for this reason.
+    Unsent(String),
 }
 
 impl CallDriver {
@@ -40,8 +39,8 @@ impl CallDriver {
         mut error: FailedAttempt,
         payload: &mut dyn CallPayload,
     ) -> Option<NextStep> {
-        error.reclassify_decode_error(&self.plan.method);
-        if self.plan.cast == Some(CastStep::Send) {
+        error.reclassify_decode_error(&self.call.method);
+        if self.call.cast == Some(CastStep::Send) {
             self.apply_cast_rules(&mut error);
         }
         if let Some(input) = &self.input {
@@ -51,10 +50,10 @@ impl CallDriver {
         // The failed attempt has been removed already, so this describes the other one, if any.
         let in_flight = self.in_flight();
         if in_flight == InFlight::None
-            || error.time_budget.deadline() > self.plan.time_budget.deadline()
+            || error.time_budget.deadline() > self.call.time_budget.deadline()
         {
             // The next attempt inherits the extended deadline and the count of extensions used.
-            self.plan.time_budget = error.time_budget;
+            self.call.time_budget = error.time_budget;
         }
 
         // This is the stalled attempt, whose rival has already failed with a final error. Only a
@@ -73,8 +72,8 @@ impl CallDriver {
         }
 
         // The decision of the actor's node is final, because no other node would run the call.
-        let is_retryable =
-            |retry: &RetryInfo| retry.may_retry_node || !self.plan.policy.is_pinned();
+        let is_to_actor = self.call.policy.is_pinned() && !self.call.is_forwarded();
+        let is_retryable = |retry: &RetryInfo| retry.may_retry_node || !is_to_actor;
         let retry = error.retry.filter(is_retryable);
         let rival_limit = self.racer.race().rival_limit();
         let decision = retry
@@ -87,7 +86,7 @@ impl CallDriver {
             // Only the handler reads the input, so the method must have run.
             error.attempt.executed = Executed::Yes;
             let would_retry =
-                retry.is_some_and(|retry| retry.may_retry_node && self.plan.idempotent);
+                retry.is_some_and(|retry| retry.may_retry_node && self.call.idempotent);
             limit = would_retry.then_some(RetryLimit::Input);
         }
 
@@ -106,7 +105,7 @@ impl CallDriver {
             _ => None,
         };
 
-        self.plan.recorder().inspect(|recorder| recorder.unanswered(&error.attempt));
+        self.call.recorder().unanswered(&error.attempt);
 
         // A call that waits for capacity can be rejected any number of times. Such attempts are
         // logged only up to a limit, so that the log keeps room for the last attempt.
@@ -133,18 +132,17 @@ impl CallDriver {
             self.redirect_after(retry);
         }
 
-        let Self { local_node, plan, candidates, route, racer, .. } = self;
-        let local_node = local_node.as_deref()?;
-        let providers = candidates.providers(Some(local_node), plan)?;
-        route.failover.waits_for_capacity = plan.waits_for_capacity;
-        route.failover.is_pinned = plan.policy.is_pinned();
-        let deadline = plan.time_budget.deadline();
+        let Self { call, candidates, route, racer, .. } = self;
+        let providers = candidates.providers(call)?;
+        route.failover.waits_for_capacity = call.waits_for_capacity;
+        route.failover.is_pinned = call.policy.is_pinned();
+        let deadline = call.time_budget.deadline();
         let decision =
             racer.race_mut().on_failure(route, &providers, in_flight, retry, elapsed, deadline);
 
         // The rival of a stalled attempt is counted when it starts.
         if decision != RetryDecision::GiveUp && !matches!(in_flight, InFlight::Stalled { .. }) {
-            counters::increment(counters::RETRIES, &local_node.name);
+            call.recorder().retried();
         }
         Some(decision)
     }
@@ -153,24 +151,24 @@ impl CallDriver {
     /// of them counts as an ordinary retry.
     fn find_other_candidates(&mut self) {
         if let (Some(local_node), TargetFilter::AnyNode | TargetFilter::Selector(_)) =
-            (&self.local_node, &self.plan.targets)
+            (&self.call.local_node, &self.call.targets)
         {
-            self.begin_round(Candidates::find_now(local_node, &self.plan).unwrap_or_default());
+            self.begin_round(Candidates::find_now(local_node, &self.call).unwrap_or_default());
         }
     }
 
-    /// Records a failure in the node's failed-call log, for operators.
+    /// Records the result of the call, if it is a failure.
+    #[inline]
     pub(crate) fn record_failure(&self, result: &Result<(), CallError>) {
-        if let (Err(error), Some(local_node)) = (result, &self.local_node) {
-            local_node.log_failure(&self.plan.method, error);
-            self.plan.recorder().inspect(|recorder| recorder.failed(error));
+        if let Err(error) = result {
+            self.call.recorder().failed(error);
         }
     }
 
     /// Fails the call with this attempt's error.
     fn fail_call(&mut self, error: FailedAttempt, limit: Option<RetryLimit>) -> NextStep {
         if limit == Some(RetryLimit::Crashes) {
-            let (service, method) = self.plan.method.names();
+            let (service, method) = self.call.method.names();
             let node = &*error.attempt.name;
             tracing::warn!(
                 target: "nebula::client::driver",
@@ -182,23 +180,21 @@ impl CallDriver {
             );
         }
 
-        let log = self.end_attempts().proxied(self.plan.via.is_exclusive()).with_retry_limit(limit);
-        NextStep::Finished(Err(error.into_call_error(&self.plan.method, log)))
+        let log = self.end_attempts().proxied(self.call.via.is_exclusive()).with_retry_limit(limit);
+        NextStep::Finished(Err(error.into_call_error(&self.call.method, log)))
     }
 
     /// Fails a call whose next attempt could not start.
     #[cold]
     pub(super) fn not_started(&mut self, reason: NotStarted) -> NextStep {
-        let log = self.end_attempts();
-        let is_cancelled =
-            self.plan.cancellation.as_ref().is_some_and(|token| token.is_cancelled());
+        let mut log = self.end_attempts();
         NextStep::Finished(Err(match reason {
-            _ if is_cancelled => CallError::Cancelled(log),
+            _ if self.call.is_cancelled() => CallError::Cancelled(log),
             NotStarted::NoTime => CallError::Deadline(log),
             NotStarted::NoCandidate => CallError::Disconnected(log),
-            NotStarted::Unsent(mut unsent) => {
-                unsent.prepend(log);
-                CallError::Protocol(unsent)
+            NotStarted::Unsent(reason) => {
+                log.push(self.call.unsent_attempt(reason));
+                CallError::Protocol(log)
             }
         }))
     }
@@ -209,8 +205,8 @@ impl CallDriver {
     pub(super) fn end_attempts(&mut self) -> AttemptLog {
         let hedged = self.hedged.take().map(|attempt| *attempt);
         for attempt in self.running.take().into_iter().chain(hedged) {
-            self.log.push(attempt.cancelled_entry(self.local_node.as_deref()));
+            self.log.push(attempt.cancelled_entry(&self.call));
         }
-        self.log.take(&self.plan.method)
+        self.log.take(&self.call.method)
     }
 }

@@ -22,34 +22,35 @@ use super::{CallDriver, CandidateSearch};
 use crate::call::attempt::RunningAttempt;
 use crate::call::candidates::cancelled;
 use crate::call::error::CallError;
-use crate::call::plan::CastStep;
 use crate::call::plan::calling_node::in_runtime;
+use crate::call::plan::outgoing::CastStep;
 use crate::contract::info::policy::Policy;
 use crate::contract::info::sticky_key::StickyKey;
 use crate::serve::admission::sequencer::{Hops, Position, Ticket};
 
 impl CallDriver {
-    /// A hash of the service and the key. `None` unless the call is pinned, and can run a method.
+    /// A hash of the service and the key. `None` unless the call is pinned, and can run a method. A
+    /// forwarded call brings its ticket, if it needs one.
     fn order_key(&self) -> Option<u64> {
-        if self.plan.cast == Some(CastStep::Ask) {
+        if self.call.cast == Some(CastStep::Ask) || self.call.is_forwarded() {
             return None;
         }
-        let Policy::Pinned(key) = self.plan.policy else { return None };
-        Some(key.as_u64() ^ StickyKey::of(self.plan.method.names().0).as_u64())
+        let Policy::Pinned(key) = self.call.policy else { return None };
+        Some(key.as_u64() ^ StickyKey::of(self.call.method.names().0).as_u64())
     }
 
     /// Whether an earlier call of the same key may not have been delivered yet.
     #[inline]
     pub(crate) fn has_earlier_calls(&self) -> bool {
         let key = || self.order_key().unwrap_or_default();
-        self.plan.policy.is_pinned()
-            && self.local_node.as_ref().is_some_and(|node| node.sequencer.is_busy(key))
+        self.call.policy.is_pinned()
+            && self.call.local_node.as_ref().is_some_and(|node| node.sequencer.is_busy(key))
     }
 
     /// Makes later calls of the same key wait for this one.
     pub(in crate::call) fn take_ticket(&mut self) {
         if self.sequencer_ticket.is_none()
-            && let Some((local_node, key)) = self.local_node.as_ref().zip(self.order_key())
+            && let Some((local_node, key)) = self.call.local_node.as_ref().zip(self.order_key())
         {
             self.sequencer_ticket = Some(Box::new(local_node.sequencer.ticket(key)));
         }
@@ -59,14 +60,12 @@ impl CallDriver {
     #[cold]
     pub(crate) fn wait_for_earlier_calls<'a>(mut self: Box<Self>) -> CandidateSearch<'a> {
         self.take_ticket();
-        let node = self.local_node.clone();
+        let node = self.call.local_node.clone();
         let wait = async move {
             self.wait_for_turn(Ticket::poll_previous_sent).await?;
 
             // The local service may have started or stopped during the wait.
-            if let Some(local_node) = &self.local_node {
-                self.plan.local = local_node.local_service_for(&self.plan.method);
-            }
+            self.call.refresh_local();
             self.search(None, None).await
         };
         in_runtime(node, wait).boxed()
@@ -82,9 +81,9 @@ impl CallDriver {
 
         let error: fn(_) -> _ = tokio::select! {
             biased;
-            () = cancelled(self.plan.cancellation.as_ref()) => CallError::Cancelled,
+            () = cancelled(self.call.cancellation.as_ref()) => CallError::Cancelled,
             () = turn => return Ok(()),
-            () = sleep_until(self.plan.time_budget.deadline()) => CallError::Deadline,
+            () = sleep_until(self.call.time_budget.deadline()) => CallError::Deadline,
         };
         let result = Err(error(self.end_attempts()));
         self.record_failure(&result);
@@ -100,7 +99,7 @@ impl CallDriver {
         };
 
         let node = index.and_then(|index| self.candidates.nodes.get(index));
-        let poll_turn = |node| match self.plan.streams {
+        let poll_turn = |node| match self.call.streams {
             None => ticket.poll_may_send(node, self.hops(&node), cx),
             // A proxy does not queue a stream behind other calls.
             Some(_) => ticket.poll_oldest(cx),
@@ -110,11 +109,11 @@ impl CallDriver {
 
     /// The first and the last intermediate node on the path to `node`, if there are any.
     fn hops(&self, node: &NodeId) -> Hops {
-        self.candidates.route.as_ref()?.hops(&self.local_node.as_ref()?.mesh, node)
+        self.candidates.route.as_ref()?.hops(&self.call.local_node.as_ref()?.mesh, node)
     }
 
     fn is_proxied(&self) -> bool {
-        self.candidates.route.is_some() || self.plan.via.is_exclusive()
+        self.candidates.route.is_some() || self.call.via.is_exclusive()
     }
 
     /// Takes, updates or releases the ticket of a pinned call, after each poll of its attempts.
@@ -122,7 +121,7 @@ impl CallDriver {
     pub(super) fn keep_order(&mut self, has_started: bool) {
         // A proxied call keeps its ticket until it ends. A call with streams is exempt, because
         // later calls must not wait for the end of a stream.
-        if self.is_proxied() && self.plan.streams.is_none() {
+        if self.is_proxied() && self.call.streams.is_none() {
             return self.publish_position(has_started);
         }
         if !has_started {
@@ -130,7 +129,7 @@ impl CallDriver {
         }
 
         let is_joining =
-            || self.local_node.as_ref().is_some_and(|node| !node.live.has_synced(&node.mesh));
+            || self.call.local_node.as_ref().is_some_and(|node| !node.live.has_synced(&node.mesh));
         match self.hedged.as_deref().or(self.running.as_ref()) {
             Some(RunningAttempt::Remote(attempt)) if !attempt.is_on_lane() || is_joining() => {
                 self.take_ticket()

@@ -35,12 +35,12 @@ impl CallDriver {
         cx: &mut Context<'_>,
     ) -> Poll<Option<NextStep>> {
         // From now on, a proxy lists only the nodes that answer it.
-        self.plan.via.needs_ping = true;
+        self.call.needs_ping = true;
 
         // `search` may wait for a provider to appear, and polls no attempt meanwhile. So it is used
         // only if no attempt is in flight.
         let can_search = self.running.is_none() && is_new_round;
-        let Some(local_node) = self.local_node.clone().filter(|_| !can_search) else {
+        let Some(local_node) = self.call.local_node.clone().filter(|_| !can_search) else {
             return Poll::Ready(Some(NextStep::NewRound(None)));
         };
 
@@ -58,12 +58,21 @@ impl CallDriver {
         is_new_round: bool,
         cx: &mut Context<'_>,
     ) -> Poll<bool> {
-        self.plan.local = local_node.local_service_for(&self.plan.method);
+        // A forwarded call has the same candidates in each round.
+        if self.call.is_forwarded() {
+            if is_new_round {
+                self.begin_round(self.candidates.clone());
+            }
+            return Poll::Ready(is_new_round);
+        }
+
+        self.call.refresh_local();
         let in_flight = self.in_flight();
 
-        let found = if self.plan.via.is_exclusive() {
-            let lookup =
-                self.lookup.get_or_insert_with(|| Candidates::ask_again(local_node, &self.plan));
+        let found = if self.call.via.is_exclusive() {
+            let lookup = self
+                .lookup
+                .get_or_insert_with(|| self.candidates.ask_again(local_node, &self.call));
             let found = ready!(lookup.poll_unpin(cx));
             self.lookup = None;
             found
@@ -73,13 +82,12 @@ impl CallDriver {
             }
             return Poll::Ready(in_flight != InFlight::None && self.pick_again(UnusedPicks::Skip));
         } else {
-            Candidates::find_now(local_node, &self.plan)
+            Candidates::find_now(local_node, &self.call)
         };
 
         match found {
             Ok(found)
-                if is_new_round
-                    || found.has_new_rival(local_node, &self.plan, &self.candidates, in_flight) =>
+                if is_new_round || found.has_new_rival(&self.call, &self.candidates, in_flight) =>
             {
                 self.begin_round(found);
                 return Poll::Ready(true);
@@ -94,7 +102,7 @@ impl CallDriver {
     /// After a failure, replaces the candidates by the closure's next choice or by those of the
     /// fallback, where these apply.
     pub(super) fn redirect_after(&mut self, failed: RetryInfo) {
-        if may_retry(failed.executed, self.plan.idempotent) {
+        if may_retry(failed.executed, self.call.idempotent) {
             self.pick_again(UnusedPicks::Offer);
         }
 
@@ -109,11 +117,10 @@ impl CallDriver {
     /// If the call has a fallback, moves the unresponsive untried nodes to the back, and returns
     /// whether no responsive one is left. Without a fallback, returns false.
     fn demote_unresponsive_and_check_exhausted(&mut self) -> bool {
-        let Self { local_node: Some(local_node), plan, candidates, route, .. } = self else {
-            return false;
-        };
-        let has_fallback = || plan.via.fallback(local_node, &local_node.mesh.view()).is_some();
-        let providers = candidates.providers(Some(local_node), plan).filter(|_| route.has_begun());
+        let Self { call, candidates, route, .. } = self;
+        let Some(local_node) = &call.local_node else { return false };
+        let has_fallback = || call.via.fallback(local_node, &local_node.mesh.view()).is_some();
+        let providers = candidates.providers(call).filter(|_| route.has_begun());
         let Some(providers) = providers.filter(|_| has_fallback()) else { return false };
 
         let is_unresponsive = |candidate: &Candidate| local_node.mesh.peer(&candidate.node).suspect;
@@ -124,9 +131,9 @@ impl CallDriver {
 
     /// Replaces the members by the fallback's candidates. Returns false if it has none.
     fn switch_to_fallback(&mut self) -> bool {
-        let local_node = self.local_node.as_ref().filter(|_| self.plan.via.route.is_none());
+        let local_node = self.call.local_node.as_ref().filter(|_| self.candidates.route.is_none());
         let fallback =
-            local_node.and_then(|node| Candidates::fallback(node, &self.plan, &node.mesh.view()));
+            local_node.and_then(|node| Candidates::fallback(node, &self.call, &node.mesh.view()));
         let Some(fallback) = fallback else { return false };
         self.begin_round(fallback);
         true
@@ -134,8 +141,7 @@ impl CallDriver {
 
     /// Makes the closure's next choice the next candidate. Returns false if there is none.
     fn pick_again(&mut self, unused: UnusedPicks) -> bool {
-        let Self { local_node: Some(local_node), plan, repick, .. } = self else { return false };
-        let next = Candidates::pick_again(local_node, plan, repick, unused);
+        let next = Candidates::pick_again(&mut self.call, &mut self.repick, unused);
         let Some(next) = next else { return false };
         self.begin_round(next);
         true

@@ -2,7 +2,8 @@
 //!
 //! Protocol: an item is a format byte followed by the value. Format 0 uses the same encoding as the
 //! call's arguments. Format 1 is self-describing (CBOR), for values that cannot be encoded
-//! positionally.
+//! positionally. The highest bit of that byte marks an `Err`, so that a bridge can count errors
+//! against their node.
 
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
@@ -23,6 +24,7 @@ use crate::contract::payload::shape::ShapeOf;
 
 pub(super) const CALL_ENCODING: u8 = 0;
 const CBOR_ENCODING: u8 = 1;
+pub(crate) const ERROR_FLAG: u8 = 0x80;
 
 /// Minimum length of a byte string that is sent zero-copy. Shorter strings are copied and batched
 /// with other items.
@@ -42,12 +44,13 @@ pub(super) fn write_item<S: ShapeOf<R>, R>(
 ) -> Result<(), String> {
     let long_bytes = take_long_bytes::<S, R>(&mut item, codec);
     let max_item_bytes = items.max_item_bytes();
+    let flag = if S::value(&mut item).is_some() { 0 } else { ERROR_FLAG };
     let mut format_byte = CALL_ENCODING;
     loop {
         let mut needs_names = false;
         let written = items.push(|out| {
             let limit = max_item_bytes.saturating_add(out.len());
-            out.push(format_byte);
+            out.push(format_byte | flag);
             catch_panic(|| {
                 with_size_limit(limit, || encode::<S, R>(&item, codec, out))
                     .inspect_err(|error| needs_names = error.needs_names())
@@ -88,9 +91,9 @@ fn encode<S: ShapeOf<R>, R>(
 /// Splits a received item into its encoding and its value.
 #[inline]
 pub(crate) fn split(item: &[u8], codec: CallCodec) -> Result<(CallCodec, &[u8]), Malformed> {
-    match item {
-        [CALL_ENCODING, value @ ..] => Ok((codec, value)),
-        [CBOR_ENCODING, value @ ..] => Ok((CallCodec::Cbor, value)),
+    match item.split_first().map(|(format_byte, value)| (format_byte & !ERROR_FLAG, value)) {
+        Some((CALL_ENCODING, value)) => Ok((codec, value)),
+        Some((CBOR_ENCODING, value)) => Ok((CallCodec::Cbor, value)),
         _ => Err(Malformed::of("unknown item encoding")),
     }
 }

@@ -45,7 +45,7 @@ fn check(said: &[NodeResult], order: &[usize], required: usize) {
         decided = decided.or(expected.map(|decision| (decision, step)));
     }
     quorum.on_deadline();
-    match (decided, quorum.into_votes(99 * MS, no_log)) {
+    match (decided, quorum.into_votes(no_log)) {
         (Some((FanoutDecision::Reached, step)), Ok(votes)) => {
             let arrived = &order[..step];
             let of = |what| arrived.iter().copied().filter(move |index| said[*index] == what);
@@ -119,7 +119,7 @@ fn quorum_is_reached_when_all_live_nodes_are_needed_and_succeed() {
     assert_eq!(quorum.on_reply(2, Ok(2), MS, true), None);
     assert_eq!(quorum.on_reply(0, Ok(0), MS, true), None);
     assert_eq!(quorum.on_reply(1, Ok(1), MS, true), Some(FanoutDecision::Reached));
-    let votes = quorum.into_votes(MS, no_log).unwrap();
+    let votes = quorum.into_votes(no_log).unwrap();
     assert_eq!(votes.successes().iter().map(|reply| reply.value).collect::<Vec<_>>(), [2, 0, 1]);
 }
 
@@ -130,13 +130,13 @@ fn quorum_error_is_deadline_when_nodes_report_it_before_the_caller_does() {
     let mut quorum = machine(3, 2);
     assert_eq!(quorum.on_reply(0, late(), MS, false), None);
     assert_eq!(quorum.on_reply(1, late(), MS, false), Some(FanoutDecision::CannotReach));
-    assert_matches!(quorum.into_votes(MS, no_log), Err(QuorumError::Deadline(_)));
+    assert_matches!(quorum.into_votes(no_log), Err(QuorumError::Deadline(_)));
 
     let denied = || Err(CallError::Denied(AttemptLog::default()));
     let mut quorum = machine(3, 2);
     assert_eq!(quorum.on_reply(0, denied(), MS, false), None);
     assert_eq!(quorum.on_reply(1, denied(), MS, false), Some(FanoutDecision::CannotReach));
-    assert_matches!(quorum.into_votes(MS, no_log), Err(QuorumError::NotReached(_)));
+    assert_matches!(quorum.into_votes(no_log), Err(QuorumError::NotReached(_)));
 }
 
 #[test]
@@ -144,7 +144,7 @@ fn quorum_ignores_results_after_the_deadline() {
     let mut quorum = machine(1, 1);
     quorum.on_deadline();
     assert_eq!(quorum.on_reply(0, Ok(0), MS, true), None);
-    assert_matches!(quorum.into_votes(MS, no_log), Err(QuorumError::Deadline(_)));
+    assert_matches!(quorum.into_votes(no_log), Err(QuorumError::Deadline(_)));
 }
 
 proptest! {
@@ -175,13 +175,14 @@ proptest! {
 #[test]
 fn joint_quorum_needs_a_quorum_of_each_set() {
     let finish = |result, success| {
-        let mut quorum = machine(5, 3).with_coverage(Coverage { total: 6, ..Coverage::default() });
+        let mut quorum = machine(5, 3);
+        quorum.coverage.total = 6;
         quorum.require_among(vec![2, 3], 2);
         for index in 0..3 {
             assert_eq!(quorum.on_reply(index, Ok(index), MS, true), None);
         }
         assert!(quorum.on_reply(3, result, MS, success).is_some(), "node 4 cannot matter");
-        quorum.into_votes(MS, no_log)
+        quorum.into_votes(no_log)
     };
     assert_eq!(finish(Ok(3), true).unwrap().total(), 6);
     assert_matches!(finish(Ok(3), false), Err(QuorumError::NotReached(_)));

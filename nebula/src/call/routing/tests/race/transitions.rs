@@ -232,12 +232,8 @@ fn stalled_call_names_the_limit_that_denies_it_a_rival() {
 }
 
 #[test]
-fn driver_can_skip_a_candidate_or_stop_the_retries() {
+fn driver_can_stop_the_retries() {
     let mut model = Model::with(connected(), true);
-    let skipped = model.attempts.remove(0).0;
-    model.race.skip();
-    model.settle();
-    assert_ne!(model.attempts[0].0, skipped);
     model.race.stop_retrying();
     assert_eq!(model.state_after(&[Event::Progress(0, Unresponsive)]), State::Exhausted);
 }

@@ -1,7 +1,8 @@
-//! Classifies finished calls and attempts for the node's [recorder](crate::observe::calls).
+//! Records what a call does: in its span, in the node's metrics, and in the
+//! [statistics](crate::observe::calls) and the log of failed calls that `nebula work` shows.
 //!
-//! This runs on the calling node. An *attempt* is one try on one node, so a call that fails over
-//! records its failed attempts as `unanswered`, and then its own result.
+//! An *attempt* is one try on one node, so a call that fails over records its failed attempts as
+//! `unanswered`, and then its own result.
 
 use std::time::Duration;
 
@@ -10,6 +11,10 @@ use tokio::time::Instant;
 
 use crate::call::error::CallError;
 use crate::call::error::attempt::{Attempt, Outcome, Phase};
+use crate::call::method::CalledMethod;
+use crate::call::outcome::counters;
+use crate::call::plan::calling_node::CallingNode;
+use crate::call::plan::observe::{outcome_of_error, record_attempt};
 use crate::call::reply::NodeRef;
 use crate::contract::payload::error_text::summarize_reply;
 use crate::contract::payload::values::CallPayload;
@@ -26,7 +31,10 @@ const NO_RESULT: WorkOutcome = WorkOutcome::Failed("no_result");
 /// Records the attempts and the result of one call.
 #[derive(Clone, Copy)]
 pub(crate) struct CallRecorder<'a> {
-    pub(crate) statistics: &'a MethodStatistics,
+    pub(crate) local_node: Option<&'a CallingNode>,
+    pub(crate) method: &'a CalledMethod,
+    /// `None` for the calls that are not counted, such as those of nebula itself.
+    pub(crate) statistics: Option<&'a MethodStatistics>,
     /// Whether each target node gets its own entry. `false` if a proxy routes the call among
     /// numerous providers, whose entries would crowd the cluster's members out of the table.
     pub(crate) is_per_node: bool,
@@ -37,6 +45,25 @@ pub(crate) struct CallRecorder<'a> {
 }
 
 impl CallRecorder<'_> {
+    /// Records the start of an attempt on another node.
+    #[inline]
+    pub(crate) fn attempt_started(self, node: &NodeRef) {
+        record_attempt(&node.name);
+    }
+
+    /// Counts an attempt on another node that has ended without a reply from the method.
+    pub(crate) fn attempt_failed(self, outcome: &Outcome) {
+        self.local_node.inspect(|node| counters::count_failed_attempt(&node.name, outcome));
+    }
+
+    pub(crate) fn retried(self) {
+        self.local_node.inspect(|node| counters::increment(counters::RETRIES, &node.name));
+    }
+
+    pub(crate) fn hedged(self) {
+        self.local_node.inspect(|node| counters::increment(counters::HEDGES, &node.name));
+    }
+
     /// Records a reply from another node. `error` holds the reply if it is a method error.
     #[inline]
     pub(crate) fn replied(
@@ -54,14 +81,15 @@ impl CallRecorder<'_> {
     /// Records a success of the local service.
     #[inline]
     pub(crate) fn succeeded_locally(self) {
-        self.statistics.count_local(self.started, || self.origin);
+        self.statistics.inspect(|statistics| statistics.count_local(self.started, || self.origin));
     }
 
     /// Records the method error in `payload`, which the local service has returned.
     #[cold]
     pub(crate) fn failed_locally(self, payload: &mut dyn CallPayload) {
+        let target = self.statistics.and_then(MethodStatistics::local_target);
         let describe = &mut || describe_error(Some(&mut *payload));
-        self.record_finished(self.statistics.local_target(), WorkOutcome::Error, describe);
+        self.record_finished(target, WorkOutcome::Error, describe);
     }
 
     /// Records a failed attempt that does not fail the call.
@@ -82,6 +110,11 @@ impl CallRecorder<'_> {
     /// Records a call that has failed, against the node of its last attempt.
     #[cold]
     pub(crate) fn failed(self, error: &CallError) {
+        let (service, method) = self.method.names();
+        if let Some(node) = self.local_node {
+            node.work.calls.log_failure(service, method, outcome_of_error(error), error);
+        }
+
         let target = error.attempts().last().and_then(target_of);
         let cause = FailureCause::from_error(error);
         let describe = &mut || (cause, error.to_string());
@@ -117,7 +150,9 @@ impl CallRecorder<'_> {
 
     #[inline]
     fn record(self, target: Target<'_>, calls: FinishedCalls, describe: Describe<'_>) {
-        self.statistics.record(self.origin, target.filter(|_| self.is_per_node), calls, describe);
+        if let Some(statistics) = self.statistics {
+            statistics.record(self.origin, target.filter(|_| self.is_per_node), calls, describe);
+        }
     }
 }
 
