@@ -5,6 +5,7 @@ use std::mem::DropGuard;
 use std::ops::Range;
 use std::sync::Arc;
 use std::task::Poll;
+use std::time::Duration;
 
 use macula::rpc::{Answer, CastTerms, HandlerError, Incoming, Phase, RpcError};
 use nebula_util::sync::Mutex;
@@ -125,7 +126,7 @@ impl<'a> ForwardedCall<'a> {
                         return Ok(payload);
                     }
                     Driven::Failed(error) => Err(error),
-                    Driven::NeedsRound(driver) => driver.search(None, None).await,
+                    Driven::NeedsRound(driver, backoff) => driver.search(backoff, None).await,
                 },
             };
         };
@@ -207,12 +208,17 @@ impl<'a> ForwardedCall<'a> {
         Ok(match step {
             NextStep::Finished(Ok(())) => Driven::Replied,
             NextStep::Finished(Err(error)) => Driven::Failed(error),
-            NextStep::NewRound(_) => Driven::NeedsRound(driver),
+            NextStep::NewRound(backoff) => {
+                if is_stall_reported {
+                    lease.report_stall(false);
+                }
+                Driven::NeedsRound(driver, backoff)
+            }
         })
     }
 
     /// Whether a handler has begun to read the caller's stream, so that the call cannot fail over.
-    fn has_items(&self) -> bool {
+    pub(super) fn has_items(&self) -> bool {
         self.input.as_ref().is_some_and(|input| input.has_reader())
     }
 }
@@ -220,6 +226,6 @@ impl<'a> ForwardedCall<'a> {
 enum Driven {
     Replied,
     Failed(CallError),
-    /// The call has to wait for earlier calls to its actor, and is then routed again.
-    NeedsRound(Box<CallDriver>),
+    /// The call is routed again: after this backoff, or after the earlier calls to its actor.
+    NeedsRound(Box<CallDriver>, Option<Duration>),
 }

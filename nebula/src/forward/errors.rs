@@ -99,7 +99,7 @@ impl<'a> AttemptErrors<'a> {
             response.is_some_and(|((error, headers), node)| self.record(node, error, &headers));
         self.failures += usize::from(failed.attempt.outcome != Outcome::Incompatible);
 
-        // Without an attempt to wait for, there is no further round.
+        // Without an attempt to wait for, a failure asks for no further round.
         let is_idle = in_flight == InFlight::None;
         let is_exhausted = is_idle && self.failures >= MAX_FAILURES;
         failed.retry.take_if(|_| !may_fail_over || is_exhausted || self.final_error.is_some());

@@ -23,6 +23,9 @@ use crate::contract::payload::streams::item::ERROR_FLAG;
 /// Stream items shorter than this are copied. Longer items keep their own buffer.
 const COPY_THRESHOLD_BYTES: usize = 4 << 10;
 
+/// The caller chooses its idle timeout, and a shorter one does not count against a node.
+const MIN_IDLE_TIMEOUT: Duration = Duration::from_millis(100);
+
 /// The reason that stream forwarding stopped early.
 enum Interrupted<E> {
     /// The source stream failed.
@@ -79,7 +82,8 @@ impl ForwardedCall<'_> {
         if poll_fn(|cx| input.writer.poll_wanted(cx)).await.is_err() {
             return;
         }
-        let Some(mut items) = self.incoming.lease.input_items() else {
+        let items = (!self.has_items()).then(|| self.incoming.lease.input_items());
+        let Some(mut items) = items.flatten() else {
             let reason = "another attempt has consumed the input stream".to_owned();
             return input.fail(RpcError::Input(reason));
         };
@@ -124,6 +128,7 @@ impl ForwardedCall<'_> {
         lease.replace_reply_headers(headers);
         let mut writer = lease.reply_items().map_err(|_| Interrupted::ReceiverClosed)?;
 
+        let idle_timeout = self.hints.idle_timeout.filter(|timeout| *timeout >= MIN_IDLE_TIMEOUT);
         let idle_wait = |timeout| Some(Instant::now()..Instant::now().checked_add(timeout)?);
         let next = |cx: &mut Context<'_>| {
             let polled = items.poll_next(cx);
@@ -138,7 +143,7 @@ impl ForwardedCall<'_> {
                     tracked.set(Outcome::Succeeded, None);
                 }
                 (Poll::Pending, Some(tracked)) if tracked.reader_wait.is_none() => {
-                    tracked.reader_wait = self.hints.idle_timeout.and_then(idle_wait);
+                    tracked.reader_wait = idle_timeout.and_then(idle_wait);
                 }
                 _ => {}
             }

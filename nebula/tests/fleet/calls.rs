@@ -35,6 +35,20 @@ async fn leaf_is_called_by_name_tag_and_id_from_members_and_hubs() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn scatter_reaches_leaves_through_their_hubs() {
+    let mut fleet = Fleet::new(1);
+    let (_web, till) = fleet.start(2, 3).await;
+    let leaves = till.name().all().await.unwrap();
+    let leaves = Vec::from_iter(leaves.iter().map(|entry| entry.node.clone()));
+
+    for count in [1, 3] {
+        let replies = nebula::call::scatter(leaves[..count].to_vec(), |_| till.name()).all().await;
+        let names = Vec::from_iter(replies.unwrap().ok().cloned());
+        assert_eq!(names, ["till-0", "till-1", "till-2"][..count]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn call_by_name_reaches_leaves_only_if_it_says_so() {
     let mut fleet = Fleet::new(1);
     fleet.start(1, 1).await;

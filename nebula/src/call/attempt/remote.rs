@@ -180,7 +180,8 @@ impl RemoteAttempt {
             && call.streams.is_none()
             && !call.policy.is_pinned()
             && !route.is_some_and(|route| route.chooses_provider())
-            && !(call.is_forwarded() && call.headers.has_field::<WantsReport>());
+            && (!call.is_forwarded()
+                || (call.counts_for_error_rate && !call.headers.has_field::<WantsReport>()));
         let ticket = Ticket::remote(began, call.counts_for_error_rate, may_request_load);
 
         // If the proxy fans the call out, the attempt says nothing about its provider.

@@ -115,7 +115,10 @@ impl PreparedCall {
             // its own service, whatever the target.
             let is_found = call.targets.nodes.iter().any(|found| found.id == target.id);
             match call.in_flight.requests.0.pop() {
-                Some(request) if is_found => requests.push(request),
+                Some(request) if is_found => {
+                    let route = call.targets.route(0).cloned();
+                    requests.push(request.map(|request| Request { route, ..request }));
+                }
                 _ => {
                     requests.push(Err(CallError::NoProvider(call.why())));
                     missing.push(target.name.to_string());

@@ -24,7 +24,7 @@ use crate::call::error::attempt_log::AttemptLog;
 use crate::call::outcome::failed::FailedAttempt;
 use crate::call::plan::Delivery;
 use crate::call::plan::outgoing::OutgoingCall;
-use crate::call::plan::proxy::{Launch, RouteRef};
+use crate::call::plan::proxy::{Launch, ProxyRoute, RouteRef};
 use crate::call::plan::spec::CallSpec;
 use crate::call::plan::start::{CallStart, DeadlineMargin};
 use crate::call::plan::state::ClientBackend;
@@ -39,6 +39,8 @@ pub(super) type StartedAttempt = Result<RunningAttempt, CallError>;
 
 pub(super) struct Request {
     pub(super) call: OutgoingCall,
+    /// In a scatter: the route to the request's one target.
+    pub(super) route: Option<Arc<dyn ProxyRoute>>,
     /// Keeps the deadline before that of the handler that makes the call, if there is one.
     pub(super) margin: Option<Box<DeadlineMargin>>,
     /// The typed arguments, until no further attempt can start.
@@ -76,7 +78,8 @@ impl Requests {
         };
 
         let args = EncodedArgs::default();
-        let request = Request { call, margin, payload: Some(payload), args, new_reply_payload };
+        let request =
+            Request { call, route: None, margin, payload: Some(payload), args, new_reply_payload };
         (Self(vec![Ok(request)]), precheck)
     }
 
@@ -107,7 +110,7 @@ impl Requests {
 impl Request {
     /// Builds the request once for all `targets`. Returns `None` if each needs its own.
     pub(super) fn share(&mut self, targets: &[NodeRef], began: Instant) -> Option<SharedRequest> {
-        let payload = self.payload.as_deref_mut()?;
+        let payload = self.payload.as_deref_mut().filter(|_| self.route.is_none())?;
         let mut args = Arguments { payload, encoded: &mut self.args, is_retained: true };
         SharedRequest::new(self.call.local_node.as_ref()?, &self.call, targets, &mut args, began)
     }
@@ -116,7 +119,7 @@ impl Request {
     pub(super) fn start(&mut self, node: &NodeRef, route: RouteRef<'_>) -> StartedAttempt {
         let payload = &mut **self.payload.get_or_insert_with(self.new_reply_payload);
         let args = Arguments { payload, encoded: &mut self.args, is_retained: true };
-        start(&self.call, args, node, route, Launch::Together)
+        start(&self.call, args, node, route.or(self.route.as_ref()), Launch::Together)
     }
 
     /// Starts an attempt that runs by itself, and has the call's whole timeout from now on.
@@ -134,9 +137,16 @@ impl Request {
 
         let payload = &mut **self.payload.get_or_insert_with(self.new_reply_payload);
         let args = Arguments { payload, encoded: &mut self.args, is_retained: true };
-        let attempt = start(&call, args, node, route, Launch::Rolling)?;
+        let attempt = start(&call, args, node, route.or(self.route.as_ref()), Launch::Rolling)?;
 
-        let request = Self { call, margin: None, payload: None, args: self.args.clone(), ..*self };
+        let request = Self {
+            call,
+            route: None,
+            margin: None,
+            payload: None,
+            args: self.args.clone(),
+            ..*self
+        };
         let mut running = DropGuard::new((attempt, request), |(attempt, request)| {
             request.record_if_timed_out(&attempt);
         });

@@ -79,7 +79,7 @@ pub(crate) struct CallDriver {
     /// The final error of a rival, held back while the stalled attempt is in flight. The call fails
     /// with this error unless the stalled attempt replies after all.
     verdict: Option<Box<FailedAttempt>>,
-    /// Whether the call has not waited since it began. Its first attempt then uses `plan.started`
+    /// Whether the call has not waited since it began. Its first attempt then uses `call.started`
     /// as its own start, which saves reading the clock.
     is_just_started: bool,
     /// Whether the last poll has sent the only attempt, and left nothing to do before its response.
@@ -178,7 +178,11 @@ impl CallDriver {
             };
 
             if std::mem::take(&mut self.awaits_earlier_replies) {
-                self.wait_for_turn(Ticket::poll_oldest).await?;
+                // As in `would_overtake`, only a call with streams also waits for a stalled call.
+                match self.call.streams {
+                    None => self.wait_for_turn(Ticket::poll_oldest_or_stalled).await?,
+                    Some(_) => self.wait_for_turn(Ticket::poll_oldest).await?,
+                }
             }
             if let Some(backoff) = backoff {
                 let token = self.call.cancellation.clone();
@@ -308,6 +312,7 @@ impl CallDriver {
                     // Pinned calls must stay in order, so this call first waits for its turn.
                     Step::Start { index, .. } if self.would_overtake(index, cx) => {
                         self.awaits_earlier_replies = true;
+                        self.is_just_started = false;
                         Some(NextStep::NewRound(None))
                     }
                     Step::Start { index, replaces } => {

@@ -99,6 +99,12 @@ impl Ticket {
         self.poll_previous(cx, |_| false)
     }
 
+    /// Like [`poll_oldest`](Self::poll_oldest), but also ready while the node of the previous call
+    /// is unresponsive.
+    pub(crate) fn poll_oldest_or_stalled(&self, cx: &Context<'_>) -> Poll<()> {
+        self.poll_previous(cx, |previous| previous.position == Position::Stalled)
+    }
+
     /// Ready once the previous call of the key has been sent or has ended.
     pub(crate) fn poll_previous_sent(&self, cx: &Context<'_>) -> Poll<()> {
         self.poll_previous(cx, |previous| previous.position != Position::Unordered)

@@ -146,6 +146,50 @@ async fn call_does_not_fail_over_after_its_input_was_read() {
     assert_eq!(shop.far.runs(), 24 - refused);
 }
 
+#[service(global)]
+trait Scale {
+    #[api(idempotent)]
+    async fn total(&self, weights: Incoming<u64>) -> u64;
+}
+
+struct Pan;
+
+impl Scale for Pan {
+    async fn total(&self, weights: Incoming<u64>) -> u64 {
+        weights.fold(0, async |total, weight| total + weight).await
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_that_recovers_does_not_take_the_upload_from_its_rival() {
+    let mut world = World::new();
+    let stalling = world.node("hq", "stalling").serve(Pan).start().await.unwrap();
+    let _healthy = world.node("hq", "healthy").serve(Pan).start().await.unwrap();
+    let till = world.start("shop", "till").await;
+    let hq = world.bridge("hq", "hq-1").export(["Scale"]).start().await.unwrap();
+    let _shop = world.bridge("shop", "shop-1").import(["Scale@hq"]).start().await.unwrap();
+    offered(&till, "Scale@hq", 1).await;
+
+    let scale = ScaleClient::new(&till);
+    let upload_all = || {
+        futures_util::future::join_all((0..8).map(async |_| {
+            let weights = stream::iter(1..=8).then(async |weight: u64| {
+                sleep(SECOND).await;
+                weight
+            });
+            tokio::time::timeout(60 * SECOND, scale.total(weights).into_future()).await.unwrap()
+        }))
+    };
+    assert_eq!(upload_all().await, vec![Ok(36); 8]);
+
+    world.network.partition(stalling.local_addr(), hq.inner().local_addr());
+    let heal = async {
+        sleep(2 * SECOND).await;
+        world.network.heal();
+    };
+    assert_eq!(tokio::join!(upload_all(), heal).0, vec![Ok(36); 8]);
+}
+
 #[service(global, max_concurrent = 2048)]
 trait Chat {
     #[api]

@@ -9,7 +9,7 @@
 //! 3. `FieldNames`: the call itself, encoded with field names.
 //!
 //! The method's history caches the result for later calls: by node, or by types key if only a proxy
-//! can route the call (`plan.via.is_exclusive()`).
+//! can route the call (`call.via.is_exclusive()`).
 
 use std::task::Context;
 

@@ -217,7 +217,9 @@ pub(super) fn rows() -> Vec<Case> {
             Ok(())
         }),
         row("CallInput::limit_reply", ["deadline", "still waiting"], async |w, x| {
-            let request = w.serve_untyped(Gate::new(1, 0));
+            // The handler reads no input, so its node would otherwise reply at the first deadline.
+            let term = DeadlineBudget::fixed(Instant::now() + MINUTE);
+            let request = macula::rpc::Request { term, ..w.serve_untyped(Gate::new(1, 0)) };
             let (sender, input) = tokio::sync::oneshot::channel();
             let start: StartInput = Box::new(|input| drop(sender.send(input)));
             let limit = async {
