@@ -284,12 +284,26 @@ impl CreditWait {
             WaitLimit::Progress if state.failures > 1 => 1,
             WaitLimit::Progress => MAX_WAIT_TIMEOUTS,
         };
-        state.answered_at.map_or(self.began, |at| at.max(self.began)) + self.timeout * timeouts
+        self.last_progress(&state) + self.timeout * timeouts
     }
 
-    /// The deadline of a request or a search that a cast makes while it waits for this window.
+    fn last_progress(&self, state: &State) -> Instant {
+        state.answered_at.map_or(self.began, |at| at.max(self.began))
+    }
+
+    /// The deadline of a request that a cast makes while it waits for this window.
     pub(crate) fn budget(&self, window: &Window) -> DeadlineBudget {
-        let budget = DeadlineBudget::fixed(self.end(window).min(Instant::now() + self.timeout));
+        self.budget_from(Instant::now(), window)
+    }
+
+    /// The deadline of a cast that has no provider any more. Its time in the queue counts.
+    pub(crate) fn search_budget(&self, window: &Window) -> DeadlineBudget {
+        let last_progress = self.last_progress(&window.state.lock());
+        self.budget_from(last_progress, window)
+    }
+
+    fn budget_from(&self, start: Instant, window: &Window) -> DeadlineBudget {
+        let budget = DeadlineBudget::fixed(self.end(window).min(start + self.timeout));
         self.handler.as_ref().map_or(budget, |handler| handler.apply(budget))
     }
 

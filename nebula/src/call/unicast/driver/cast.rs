@@ -156,9 +156,10 @@ impl CallDriver {
                     head = Some((Arc::clone(best), lock));
                 }),
                 Some(_) if next.is_some() => {
-                    self.call.time_budget = wait.budget(best);
-                    self =
-                        self.ask(best, terms, payload).await.inspect_err(|_| best.note_stall())?;
+                    self = self
+                        .ask(best, &wait, terms, payload)
+                        .await
+                        .inspect_err(|_| best.note_stall())?;
                     best.refuse_unless_leased(Instant::now());
                     continue;
                 }
@@ -174,7 +175,7 @@ impl CallDriver {
             waited?;
 
             if !stays_local {
-                self.call.time_budget = wait.budget(best);
+                self.call.time_budget = wait.search_budget(best);
                 self = self.route_again(node).await?;
             }
         }
@@ -200,6 +201,7 @@ impl CallDriver {
     async fn ask(
         mut self: Box<Self>,
         window: &Window,
+        wait: &CreditWait,
         terms: CastTerms,
         payload: &mut dyn CallPayload,
     ) -> Result<Box<Self>, CallError> {
@@ -208,6 +210,7 @@ impl CallDriver {
         let is_idempotent = replace(&mut self.call.idempotent, true);
         self.call.headers.set_field(&terms);
         self.call.cast = Some(CastStep::Ask);
+        self.call.time_budget = wait.budget(window);
         self.log = AttemptLog::running_nothing();
         self.is_just_started = false;
         self.route.failover.idempotent = true;
@@ -216,7 +219,14 @@ impl CallDriver {
         let result = loop {
             match poll_fn(|cx| self.poll(payload, cx)).await {
                 NextStep::Finished(result) => break result,
-                NextStep::NewRound(backoff) => self = self.search(backoff, None).await?,
+                NextStep::NewRound(mut backoff) => {
+                    let has_no_provider = |node| Candidates::find_now(node, &self.call).is_err();
+                    if self.call.local_node.as_deref().is_some_and(has_no_provider) {
+                        self.call.time_budget = wait.search_budget(window);
+                        backoff = None;
+                    }
+                    self = self.search(backoff, None).await?;
+                }
             }
         };
         self.record_failure(&result);
