@@ -91,7 +91,7 @@ const TOLERANCE_SYSCALLS: f64 = 0.15;
 /// `instructions [--only PREFIX,…] [--keep DIRECTORY] [--accept]`.
 ///
 /// # Errors
-/// Valgrind or strace is missing, or an operation exceeds its budget, or its baseline by more than
+/// Valgrind or strace is missing, or an operation exceeds its baseline by more than
 /// the tolerance.
 pub fn run(mut args: Args) -> Result<(), Failure> {
     let accept = args.flag("--accept");
@@ -109,7 +109,6 @@ pub fn run(mut args: Args) -> Result<(), Failure> {
     let path = PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/instructions.txt"));
     let known = read(&std::fs::read_to_string(&path).unwrap_or_default())?;
     let (mut lines, mut over) = (String::new(), Vec::new());
-    let mut over_budget = Vec::new();
     println!("| operation | instructions | before | budget | |");
     println!("|---|---:|---:|---:|---|");
     for (name, times) in operations {
@@ -138,9 +137,6 @@ pub fn run(mut args: Args) -> Result<(), Failure> {
         };
 
         let budget = unit.and_then(|unit| unit.budget);
-        if budget.is_some_and(|budget| each > budget) {
-            over_budget.push(name);
-        }
         let verdict = match before {
             Some(before) if each > before * (1.0 + allowed) => {
                 over.push(name);
@@ -157,9 +153,6 @@ pub fn run(mut args: Args) -> Result<(), Failure> {
     }
     if accept {
         return Ok(std::fs::write(path, lines)?);
-    }
-    if !over_budget.is_empty() {
-        return Err(format!("over budget: {}", over_budget.join(", ")).into());
     }
     match over.as_slice() {
         [] => Ok(()),

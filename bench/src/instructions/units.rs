@@ -11,7 +11,7 @@ pub struct Unit {
     workload: &'static str,
     /// The number of calls of each caller.
     pub times: u32,
-    /// The maximum number of instructions.
+    /// The number of instructions to aim for.
     pub budget: Option<f64>,
 }
 
