@@ -173,6 +173,10 @@ named_enum! {
     SyncOverdue = "sync_overdue",
     /// This node has lost events of this queue group, such as `Sold@mail`. The detail is the cause.
     EventsLost = "events_lost",
+    /// This node cannot get the named lease, such as `nebula.keys.Cart`. The detail is the cause.
+    NoLease = "no_lease",
+    /// The named service has run its `resync` hooks again. The detail is the trigger.
+    Resynchronized = "resynchronized",
     /// A readiness check of the named service has been pending for over 5 s.
     ReadinessOverdue = "readiness_overdue",
 }

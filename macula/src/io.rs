@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use nebula_util::discard::Discard as _;
+use nebula_util::task::Process;
 use tokio::runtime::{Builder, Handle};
 use tokio_util::sync::CancellationToken;
 
@@ -126,6 +127,7 @@ impl Drop for IoThread {
 pub(crate) struct CallSpawner {
     io: Option<Handle>,
     handlers: Option<Handle>,
+    process: Process,
 }
 
 impl CallSpawner {
@@ -133,11 +135,16 @@ impl CallSpawner {
     /// task runs on the runtime that spawns it.
     pub(crate) fn new(thread: Option<&IoThread>) -> Self {
         let io = thread.map(|thread| thread.handle.clone());
-        Self { io, handlers: thread.map(|thread| thread.caller_runtime.clone()) }
+        Self {
+            io,
+            handlers: thread.map(|thread| thread.caller_runtime.clone()),
+            process: Process::current(),
+        }
     }
 
     /// Spawns a task that does I/O.
     pub(crate) fn spawn_io(&self, task: impl Future<Output = ()> + Send + 'static) {
+        let task = self.process.own(task);
         match &self.io {
             Some(runtime) => drop(runtime.spawn(task)),
             None => drop(tokio::spawn(task)),
@@ -146,6 +153,7 @@ impl CallSpawner {
 
     /// Spawns a task that runs a handler.
     pub(crate) fn spawn_handler(&self, task: impl Future<Output = ()> + Send + 'static) {
+        let task = self.process.own(task);
         match &self.handlers {
             Some(runtime) => drop(runtime.spawn(task)),
             None => drop(tokio::spawn(task)),

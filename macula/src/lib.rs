@@ -90,7 +90,7 @@ pub use incidents::{Incident, IncidentCause, IncidentKind};
 pub use io::Io;
 pub use join::{
     AddrError, DEFAULT_PORT, Joining, LocalError, SeedError, Tried, check_seed, local_realms,
-    parse_advertise, parse_listen,
+    parse_advertise, parse_listen, realm_dir,
 };
 pub use limits::Limits;
 #[cfg(feature = "testing")]

@@ -130,6 +130,12 @@ impl Mesh {
         ours.cookies.iter().any(|our| theirs.cookies.iter().any(|their| our.has_same_cookie(their)))
     }
 
+    /// Whether only nodes on this machine can reach this one, because it listens on loopback and
+    /// advertises that address.
+    pub fn is_confined(&self) -> bool {
+        self.0.core.local.is_confined
+    }
+
     /// Returns the address at which other nodes reach this node.
     pub fn addr(&self) -> SocketAddr {
         self.0.core.local.me().addr

@@ -60,6 +60,7 @@
 //! | do something on one node at a time | [`lock`], [`Node::every`] | [Locks](guide::locks) |
 //! | keep a call in Postgres until it has run | the crate `nebula-jobs`, [`crate::call::StoredCall`] | [Background jobs](guide::jobs) |
 //! | have one actor for each user, room or order | [`Service::keyed`], [`keyed`] | [Actors](guide::actors) |
+//! | cache a database on every node, without stale reads | [`Node::cache`], [`cache`] | [Caches](guide::caches) |
 //! | add middleware | [`plugins`], [`plugin`](mod@plugin), [`intercept`] | [Plugins](guide::plugins) |
 //! | change the settings of a running service | [`config`] | [Service settings](guide::configuration#service-settings) |
 //! | test without a network | `testing`, with the feature of that name | [Testing](guide::testing) |
@@ -79,7 +80,7 @@
 //! # Cargo features
 //!
 //! The default is the core: calls, multicast and streams. `events`, `shared-state`, `locks`, `actors`,
-//! `dht`, `fleets`, `bridges` and `plugins` each add a part, and `full` adds all. [Cargo
+//! `cache`, `dht`, `fleets`, `bridges` and `plugins` each add a part, and `full` adds all. [Cargo
 //! features](guide::cargo_features) also lists the integrations and the TLS providers.
 
 #![cfg_attr(not(test), warn(clippy::let_underscore_must_use, clippy::unused_result_ok))]
@@ -101,8 +102,11 @@ pub mod call;
 mod cluster;
 mod contract;
 mod diagnostics;
+pub mod lease;
 mod node;
 mod observe;
+#[cfg(feature = "postgres")]
+mod postgres;
 mod serve;
 
 // The optional parts.
@@ -110,6 +114,8 @@ mod serve;
 mod actors;
 #[cfg(feature = "bridges")]
 mod bridges;
+#[cfg(feature = "cache")]
+pub mod cache;
 #[cfg(feature = "dht")]
 pub mod dht;
 #[cfg(feature = "events")]
@@ -228,6 +234,8 @@ mod pages {
     struct Readme;
     #[doc = include_str!("../../docs/features/actors.md")]
     struct Actors;
+    #[doc = include_str!("../../docs/features/caches.md")]
+    struct Caches;
     #[doc = include_str!("../../docs/features/dht.md")]
     struct Dht;
     #[doc = include_str!("../../docs/features/events.md")]
@@ -262,6 +270,8 @@ mod pages {
     struct YourOwnTrait;
     #[doc = include_str!("../../docs/operations/certificates.md")]
     struct Certificates;
+    #[doc = include_str!("../../docs/operations/leases.md")]
+    struct Leases;
     #[doc = include_str!("../../docs/operations/monitoring.md")]
     struct Monitoring;
     #[doc = include_str!("../../docs/operations/networks.md")]

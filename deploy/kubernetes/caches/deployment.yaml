@@ -36,9 +36,6 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.name
-            # No replica count, even if the program declares one: a call to all would be incomplete below it.
-            - name: NODE__REPLICAS
-              value: "0"
             - name: DATABASE_URL
               valueFrom:
                 secretKeyRef:

@@ -1,4 +1,4 @@
-# Autoscaled web servers with a cache that has a `resync` hook, here `examples/cache`. Needs `common` and a metrics server.
+# Autoscaled web servers with a coherent cache, here `examples/cache`. Needs `common` and a metrics server.
 #
 #     kubectl create secret generic shop-database --from-literal=url=postgres://…
 #     kubectl apply --server-side -k deploy/kubernetes/caches

@@ -4,38 +4,52 @@ use axum::Router;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::routing::get;
+use nebula::cache::CoherentCache;
 use nebula::{Node, Status};
 use tokio::net::TcpListener;
 
-use crate::database::{self, Database};
-use crate::flags::FlagsClient;
-use crate::writer::Writer;
+use crate::database::{Database, status};
+
+#[derive(Clone)]
+struct Flags {
+    database: Database,
+    /// `None` stands for a flag that the database lacks, so that such reads are cached too.
+    cache: CoherentCache<String, Option<String>, Status>,
+}
 
 /// Serves until a signal arrives, and then shuts the node down.
 pub async fn serve(node: &Node, database: Database, listener: TcpListener) -> nebula::Result<()> {
-    let writer = Writer { database, flags: FlagsClient::new(node) };
+    let source = database.clone();
+    let load = move |name: String| {
+        let source = source.clone();
+        async move { source.load(&name).await.map_err(status) }
+    };
+    let cache = node.cache("flags", load).await?;
+
     let app = Router::new()
         .route("/flags/{name}", get(read).put(write))
-        .with_state(writer.clone())
+        .with_state(Flags { database, cache })
         .merge(nebula_gateway::probes(node));
-    tokio::select! {
-        stopped = nebula_gateway::serve(listener, app, node.until_signal()).into_future() => stopped?,
-        never = writer.retry_pending() => match never {},
-    }
+    nebula_gateway::serve(listener, app, node.until_signal()).await?;
     node.shutdown().await
 }
 
-/// The call stays in this process, unless this cache must resynchronize. A handler that read the
-/// entries directly would bypass that check.
-async fn read(writer: State<Writer>, Path(name): Path<String>) -> Result<String, Status> {
-    writer.flags.get(name).await?.ok_or_else(|| Status::not_found("There is no such flag"))
+async fn read(flags: State<Flags>, Path(name): Path<String>) -> Result<String, Status> {
+    flags.cache.get(&name).await?.ok_or_else(|| Status::not_found("There is no such flag"))
 }
 
 async fn write(
-    writer: State<Writer>,
+    State(flags): State<Flags>,
     Path(name): Path<String>,
     value: String,
 ) -> Result<StatusCode, Status> {
-    let is_invalidated = writer.write(name, &value).await.map_err(database::status)?;
-    Ok(if is_invalidated { StatusCode::NO_CONTENT } else { StatusCode::ACCEPTED })
+    // A task, because axum drops this future if the client leaves between the two steps.
+    let write = tokio::spawn(async move {
+        // The database comes first, or a cache could reload the old value after its invalidation.
+        let stored = flags.database.store(&name, &value).await;
+        // A write that has failed may still have been committed.
+        flags.cache.invalidate(&name).await?;
+        stored.map(|()| StatusCode::NO_CONTENT).map_err(status)
+    });
+    write.await.map_err(|error| Status::internal_error(error.to_string()).internal())?
 }

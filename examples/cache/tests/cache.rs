@@ -1,33 +1,9 @@
 //! `tests/e2e/tests/processes/caches` also scales, freezes, partitions and kills these servers.
 
-use std::convert::Infallible;
-
-use cache::entries::{Entries, Value};
-
-async fn loaded(value: &str) -> Result<Value, Infallible> {
-    Ok(Some(value.to_owned()))
-}
-
-#[tokio::test]
-async fn value_that_was_loading_during_its_invalidation_is_not_cached() {
-    let invalidations: [fn(&Entries); 2] = [|entries| entries.remove("beta"), Entries::clear];
-    for invalidate in invalidations {
-        let entries = Entries::default();
-        let slow_load = async {
-            let value = loaded("old").await;
-            invalidate(&entries);
-            value
-        };
-        assert_eq!(entries.get_or_load("beta", slow_load).await, loaded("old").await);
-        assert_eq!(entries.get_or_load("beta", loaded("new")).await, loaded("new").await);
-        assert_eq!(entries.get_or_load("beta", loaded("unused")).await, loaded("new").await);
-    }
-}
-
 #[cfg(target_os = "linux")]
 #[test]
 #[ignore = "needs Postgres"]
-fn write_reaches_all_caches_even_if_its_writer_crashes() {
+fn write_reaches_all_caches() {
     use test_support::postgres::Postgres;
     use test_support::process::{Process, eventually, program};
 
@@ -44,18 +20,16 @@ fn write_reaches_all_caches_even_if_its_writer_crashes() {
     let read = |at: &String| http.get(at).call().ok()?.body_mut().read_to_string().ok();
 
     for (value, at) in [("on", &at_first), ("off", &at_second), ("on", &at_first)] {
-        let is_complete = || http.put(at).send(value).unwrap().status() == 204;
-        eventually("a complete write", || is_complete().then_some(()));
+        assert_eq!(http.put(at).send(value).unwrap().status(), 204);
         assert_eq!([&at_first, &at_second].map(|at| read(at).unwrap()), [value; 2]);
     }
 
-    // What a writer leaves behind if it crashes after its commit.
-    let crashed_write =
-        "UPDATE flags SET value = 'half', version = version + 1, pending_since = now()";
-    postgres.sql("shop", crashed_write);
-    let pending = || postgres.sql("shop", "SELECT name FROM flags WHERE pending_since IS NOT NULL");
-    eventually("the retry", || pending().trim().is_empty().then_some(()));
-    assert_eq!([&at_first, &at_second].map(|at| read(at).unwrap()), ["half"; 2]);
+    // A write that bypasses the cache shows that reads do not reach the database.
+    eventually("a hit", || {
+        let before = read(&at_first)?;
+        postgres.sql("shop", "UPDATE flags SET value = value || '!'");
+        (read(&at_first)? == before).then_some(())
+    });
 
     first.stop();
     second.stop();

@@ -272,7 +272,10 @@ impl Stage {
     /// The servers on which the zone has this comment. All live servers must respond.
     async fn holders(&self, comment: &str) -> Result<Vec<String>, DemoError> {
         let mut holders = Vec::new();
-        for entry in self.zones.zones_of(self.country()).on(tag(TAG)).all().await? {
+        let replies = self.zones.zones_of(self.country()).on(tag(TAG)).all().await?;
+        let missing = replies.missing().to_vec();
+        for entry in replies.into_iter().filter(|entry| !missing.contains(&entry.node.to_string()))
+        {
             let has = |zone: &Zone| {
                 zone.name == self.subject.name && zone.comment.as_deref() == Some(comment)
             };

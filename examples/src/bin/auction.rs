@@ -188,7 +188,7 @@ impl Database {
     }
 
     /// Optimistic concurrency control: fails if another actor has saved since `row.version`, which
-    /// can happen during a partition. Returns the row with its new version.
+    /// can happen if this process has stalled. Returns the row with its new version.
     async fn update(&self, lot: String, row: Row) -> anyhow::Result<Row> {
         const UPDATE: &str = "UPDATE lots SET price = ?1, leader = ?2, is_closed = ?3,
                               version = version + 1 WHERE lot = ?4 AND version = ?5";

@@ -1,7 +1,5 @@
 //! Errors of queue operations.
 
-use std::error::Error as _;
-
 use nebula::ServiceError;
 use nebula::call::StoreError;
 use tokio_postgres::error::Severity;
@@ -54,17 +52,8 @@ impl JobsError {
             Some(db) => {
                 Self::Refused { code: db.code().code().into(), message: db.message().into() }
             }
-            None => Self::Unconfirmed(with_cause(error)),
+            None => Self::Unconfirmed(nebula::extend::postgres::with_cause(error)),
         }
-    }
-}
-
-/// Formats an error with its cause, because the driver's message names only the error kind.
-pub(crate) fn with_cause(error: &tokio_postgres::Error) -> String {
-    match (error.as_db_error(), error.source()) {
-        (Some(db), _) => db.message().to_owned(),
-        (None, Some(cause)) => format!("{error}: {cause}"),
-        (None, None) => error.to_string(),
     }
 }
 

@@ -8,7 +8,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
+use nebula::extend::NodeExt as _;
 use nebula::extend::util::SpawnOnDrop;
+use nebula::extend::util::task;
 use nebula::plugin::{Host, Plugin};
 use nebula::{Node, Service, ServiceHandle, plugin};
 use openraft::{Config, SnapshotPolicy};
@@ -130,7 +132,10 @@ impl Voter {
         node: &Node,
     ) -> Pin<Box<dyn Future<Output = Result<RunningVoter, VoterError>> + Send + '_>> {
         let owned_node = node.clone();
-        let start = SpawnOnDrop::new(node.runtime(), async move { self.start(&owned_node).await });
+        let start = SpawnOnDrop::new(
+            node.runtime(),
+            node.process().own(async move { self.start(&owned_node).await }),
+        );
         Box::pin(start.or_report(|started| {
             if let Err(error) = started {
                 tracing::error!(target: "nebula_voter::voter", %error, "cannot start the voter");
@@ -190,15 +195,14 @@ impl Voter {
         );
 
         let owned = Arc::clone(&engine);
-        node.runtime()
-            .spawn(async move { owned.run(queues, owned.reconcile_periodically()).await });
-        node.runtime().spawn(stop_with_service(service, exchange));
+        task::spawn(async move { owned.run(queues, owned.reconcile_periodically()).await });
+        task::spawn(stop_with_service(service, exchange));
         // These tasks hold the node's port and the voter's file, so they must not outlive Raft.
         let watch = watch_for_duplicates(Arc::clone(&engine), writer.clone());
-        node.runtime().spawn(engine.halted.clone().run_until_cancelled_owned(watch));
+        task::spawn(engine.halted.clone().run_until_cancelled_owned(watch));
         let watch = bootstrap_and_watch(Arc::clone(&engine), among, writer);
-        node.runtime().spawn(engine.halted.clone().run_until_cancelled_owned(watch));
-        node.runtime().spawn(monitor(Arc::clone(&engine), file));
+        task::spawn(engine.halted.clone().run_until_cancelled_owned(watch));
+        task::spawn(monitor(Arc::clone(&engine), file));
 
         node.serve(Service::new(LockService::new(Arc::clone(&engine)))).await?;
         serve_readiness_gate(&engine, node).await?;

@@ -19,8 +19,7 @@ pub(crate) fn check(
         errors.at(
             keyword,
             "`keyed` cannot be combined with `singleton`, because a keyed service runs on many \
-             nodes; remove `singleton`, and call `.exclusive()` on the service to allow only \
-             one actor per key at a time",
+             nodes, with one actor per key; remove `singleton`",
         );
     }
     if args.transparent {

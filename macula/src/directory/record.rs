@@ -183,8 +183,8 @@ impl NodeRecord {
         check_count("address", self.addrs.len(), MAX_ADDRS)?;
         check_count("service name", self.services.len(), MAX_SERVICES)?;
         check_text("policy fingerprint", &self.optional.policy, 0, MAX_CLASS_BYTES)?;
-        let Standings { services, phases, group } = &self.optional.standings;
-        check_count("service name", services.len().max(phases.len()), MAX_SERVICES)?;
+        let Standings { services, resyncing, group } = &self.optional.standings;
+        check_count("service name", services.len().max(resyncing.len()), MAX_SERVICES)?;
         group.iter().try_for_each(|tag| check_text("tag", tag, 1, MAX_TAG_BYTES))?;
         self.services.iter().try_for_each(ServiceRecord::check)
     }

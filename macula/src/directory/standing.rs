@@ -22,10 +22,10 @@ pub struct Standings {
     /// Omits the services that are advertised and declare no count.
     #[serde(deserialize_with = "deserialize_bounded::<_, _, MAX_SERVICES>")]
     pub services: Vec<Standing>,
-    /// The phases of the services that resynchronize, by their [hashes](service_hash). A phase does
-    /// not make the node a replica: the standby of a singleton has one too.
+    /// The [hashes](service_hash) of the services that reload their state whenever they may have
+    /// missed a call. That does not make the node a replica: it may be the standby of a singleton.
     #[serde(deserialize_with = "deserialize_bounded::<_, _, MAX_SERVICES>")]
-    pub phases: Vec<(u64, ResyncPhase)>,
+    pub resyncing: Vec<u64>,
     /// The tag of the replica group to which the counts apply.
     pub group: Option<String>,
 }
@@ -54,26 +54,6 @@ pub enum Advertising {
     Withdrawn,
 }
 
-/// The state of a service that reloads its state whenever it may have missed a call.
-#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub enum ResyncPhase {
-    /// The service does not serve, and will announce `Loading` before it loads its state.
-    Idle,
-    /// The service has loaded its state.
-    Serving,
-    /// The service may have begun to load its state. An unknown phase is read as this one, which
-    /// calls to all providers must reach.
-    #[serde(other)]
-    Loading,
-}
-
-impl ResyncPhase {
-    /// Whether a call to all providers must reach the service.
-    pub fn is_active(self) -> bool {
-        self != Self::Idle
-    }
-}
-
 impl Standing {
     /// Whether the record's list of services already implies this standing.
     pub(crate) fn is_implied(&self) -> bool {
@@ -97,10 +77,9 @@ impl NodeRecord {
         self.standings().iter().find(|standing| standing.service == service)
     }
 
-    /// The phase of the service with this [hash](service_hash), if it resynchronizes.
-    pub fn resync_phase(&self, service: u64) -> Option<ResyncPhase> {
-        let mut phases = self.optional.standings.phases.iter();
-        phases.find(|(hash, _)| *hash == service).map(|(_, phase)| *phase)
+    /// Whether the service with this [hash](service_hash) resynchronizes.
+    pub fn resyncs(&self, service: u64) -> bool {
+        self.optional.standings.resyncing.contains(&service)
     }
 
     /// The tag that the node has declared as its replica group, if the node has that tag.
@@ -114,8 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn unknown_state_and_phase_are_read_as_the_cautious_ones() {
+    fn unknown_state_is_read_as_the_cautious_one() {
         assert_eq!(postcard::from_bytes(&[9]), Ok(Advertising::Withdrawn));
-        assert_eq!(postcard::from_bytes(&[9]), Ok(ResyncPhase::Loading));
     }
 }

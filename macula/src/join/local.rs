@@ -262,6 +262,18 @@ impl RuntimeDir {
     }
 }
 
+/// Creates and returns the private directory that this user's nodes of a realm share on this
+/// machine. `runtime_dir` is as in [`Settings::runtime_dir`](crate::Settings::runtime_dir).
+///
+/// # Errors
+///
+/// The directory cannot be created, or other users could write to it.
+pub fn realm_dir(runtime_dir: Option<PathBuf>, realm: &str) -> Result<PathBuf, LocalError> {
+    // The last one does not depend on a login session.
+    let base = RuntimeDir::all(runtime_dir)?.pop().expect("there is at least one");
+    Ok(RealmDir::open(&base, realm)?.path)
+}
+
 /// Returns the realms in which this user runs nodes on this machine, sorted. An unreadable
 /// directory counts as empty. `runtime_dir` is as in
 /// [`Settings::runtime_dir`](crate::Settings::runtime_dir).

@@ -42,7 +42,7 @@ pub(crate) use self::seeds::seed::Seed;
 pub use self::seeds::seed::{
     AddrError, DEFAULT_PORT, SeedError, check_seed, parse_advertise, parse_listen,
 };
-pub use local::{LocalError, local_realms};
+pub use local::{LocalError, local_realms, realm_dir};
 
 /// Join status: whether a node is part of a cluster, and its failed attempts.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]

@@ -1,5 +1,6 @@
 use futures_util::FutureExt;
 use nebula_util::discard::Discard as _;
+use nebula_util::task;
 use nebula_util::wait::or_pending;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until};
@@ -38,7 +39,7 @@ impl MembershipHandle {
     pub(crate) fn send_detached(&self, input: MembershipInput) {
         if let Err(mpsc::error::TrySendError::Full(input)) = self.0.try_send(input) {
             let handle = self.clone();
-            tokio::spawn(async move { handle.send(input).await }.boxed());
+            task::spawn(async move { handle.send(input).await }.boxed());
         }
     }
 

@@ -235,7 +235,7 @@ impl Mesh {
         removed.is_ok()
     }
 
-    /// Publishes the current [replica counts](crate::rpc::Handler::replicas) and phases of the
+    /// Publishes the current [replica counts](crate::rpc::Handler::replicas) and [`resyncs`](crate::rpc::Handler::resyncs) of the
     /// services. Must be called within a Tokio runtime.
     ///
     /// # Errors

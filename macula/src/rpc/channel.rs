@@ -25,6 +25,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use nebula_util::sync::{Mutex, MutexGuard};
+use nebula_util::task;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -134,9 +135,9 @@ impl Channel {
         }
         channel.test_port();
 
-        tokio::spawn(channel.clone().enforce_deadlines().boxed());
+        task::spawn(channel.clone().enforce_deadlines().boxed());
         let pending_calls = FailOnDrop(Arc::clone(&channel));
-        tokio::spawn(channel.clone().run(stream, control, pending_calls).boxed());
+        task::spawn(channel.clone().run(stream, control, pending_calls).boxed());
         channel
     }
 

@@ -262,9 +262,10 @@ pub trait Handler: Send + Sync + 'static {
         None
     }
 
-    /// The phase of a service that resynchronizes. Must not block or panic.
-    fn resync_phase(&self) -> Option<crate::directory::standing::ResyncPhase> {
-        None
+    /// Whether the service reloads its state whenever it may have missed a call. Must not block or
+    /// panic.
+    fn resyncs(&self) -> bool {
+        false
     }
 
     /// Whether [leaves](crate::trust::Role::Leaf) may call the service. If not, their calls are

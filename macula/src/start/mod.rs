@@ -189,6 +189,7 @@ fn assemble(
         name: settings.name.clone(),
         kind: settings.kind,
         is_hub: is_hub(settings),
+        is_confined: network.is_confined,
         is_partial: settings.partial_mesh && !settings.is_hidden(),
         realm_tag: policy.tag,
         local_realms: settings

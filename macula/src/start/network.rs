@@ -29,6 +29,7 @@ pub(super) struct Network {
     pub(super) endpoint: Endpoint,
     pub(super) tcp_reservation: TcpReservation,
     pub(super) tunnel_listener: Option<TunnelListener>,
+    pub(super) is_confined: bool,
     pub(super) links: SocketConfig,
     pub(super) advertised: SocketAddr,
     /// The advertised port for tunnels.
@@ -97,6 +98,7 @@ impl Network {
             allows_unix: settings.unix_links,
         };
         Ok(Self {
+            is_confined: bound.ip().is_loopback() && advertised.ip().is_loopback(),
             io,
             endpoint,
             tcp_reservation,

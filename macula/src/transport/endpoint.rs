@@ -21,7 +21,7 @@ use quinn::{
 use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-pub(crate) use self::port_probe::PortProbe;
+pub(crate) use self::port_probe::{PortProbe, PortProber};
 use super::congestion::BoundedCubicFactory;
 #[cfg(feature = "testing")]
 use super::memory::MemoryNetworkRuntime;
@@ -65,6 +65,7 @@ pub(crate) struct Endpoint {
     server: ConfigByPath<Arc<ServerConfig>>,
     /// Packets travel over UDP rather than an in-memory network.
     pub(crate) is_udp: bool,
+    pub(crate) prober: PortProber,
     /// `None` if this node neither uses relays nor is a relay.
     pub(crate) relays: Option<Arc<RelaySocket>>,
     /// The socket for TCP tunnels, underneath the relay socket. Set exactly if `relays` is.
@@ -188,8 +189,14 @@ impl Endpoint {
         let quinn =
             quinn::Endpoint::new_with_abstract_socket(config, server_config, socket, runtime)
                 .map_err(bind)?;
+        let prober = match memory {
+            #[cfg(feature = "testing")]
+            Some(network) => PortProber::Memory(network.clone(), quinn.local_addr().map_err(bind)?),
+            _ => PortProber::Udp,
+        };
         Ok(Self {
             quinn,
+            prober,
             client,
             server,
             is_udp: memory.is_none(),

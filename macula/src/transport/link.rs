@@ -33,6 +33,7 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use nebula_util::discard::Discard as _;
 use nebula_util::sync::Mutex;
+use nebula_util::task;
 use quinn::{Connection, RecvStream, SendStream};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
@@ -43,6 +44,7 @@ use self::lane_budget::LaneBudget;
 use self::liveness::PendingPings;
 pub(crate) use self::migration::ReadWriteHandoff;
 use super::authentication::{AdmittedPeer, LinkTrust};
+use super::endpoint::PortProber;
 use super::items::ItemStreams;
 use super::lane::{LaneClosed, LaneSender};
 use super::relay::PeerAddr;
@@ -95,7 +97,7 @@ pub(crate) struct PeerLink {
     /// The state of `closed`, which can be read without a lock.
     is_closed: AtomicBool,
     connection: Connection,
-    accepts_port_probes: bool,
+    prober: Option<PortProber>,
     /// The packets go through a relay.
     pub(crate) is_relayed: bool,
     /// The packets go through a TCP tunnel.
@@ -164,14 +166,15 @@ impl PeerLink {
         connection: Connection,
         admitted: AdmittedPeer,
         dialled: bool,
-        is_udp: bool,
+        prober: Option<&PortProber>,
     ) -> (Arc<Self>, LaneStream) {
         let mut token = [0; 8];
         connection
             .export_keying_material(&mut token, TOKEN_LABEL, b"")
             .discard("only a tie-breaker");
-        let accepts_port_probes = is_udp
-            && is_advertised_port(&admitted.introduction.member, connection.remote_address());
+        let peer_addr = connection.remote_address();
+        let prober =
+            prober.filter(|_| is_advertised_port(&admitted.introduction.member, peer_addr));
 
         let link = Arc::new(Self {
             peer: admitted.introduction.member,
@@ -199,7 +202,7 @@ impl PeerLink {
             trust: Mutex::new(admitted.trust),
             distrust: OnceLock::new(),
             connection,
-            accepts_port_probes,
+            prober: prober.cloned(),
         });
         (link, admitted.lane)
     }
@@ -301,9 +304,9 @@ impl PeerLink {
         Ok(secret.into())
     }
 
-    /// Whether a port probe can show that the peer's process has exited.
-    pub(crate) fn accepts_port_probes(&self) -> bool {
-        self.accepts_port_probes
+    /// Set if a port probe can show that the peer's process has exited.
+    pub(crate) fn prober(&self) -> Option<&PortProber> {
+        self.prober.as_ref()
     }
 
     /// Queues a response. Silently drops it if the lane was closed locally, but fails if the lane
@@ -336,7 +339,7 @@ impl PeerLink {
 
         let Ok(transfer) = self.transfers.clone().try_acquire_owned() else { return Ok(()) };
         let link = self.clone();
-        tokio::spawn(
+        task::spawn(
             async move {
                 if let Err(error) = link.send_on_stream(message, Vec::new()).await {
                     tracing::debug!(

@@ -20,6 +20,7 @@ mod nat;
 mod socket;
 mod streams;
 
+use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::io;
@@ -67,6 +68,8 @@ struct MemoryNetworkState {
     nats: Vec<Nat>,
     flows: Flows,
     cuts: BTreeSet<LinkDirection>,
+    /// The cuts that refuse probes.
+    rejecting: BTreeSet<LinkDirection>,
     udp_blocked: BTreeSet<SocketAddr>,
     listeners: BTreeMap<SocketAddr, ListenerEntry>,
     link_listeners: BTreeMap<SocketAddr, mpsc::UnboundedSender<MemoryLink>>,
@@ -78,6 +81,8 @@ struct MemoryNetworkState {
     link_faults: BTreeMap<LinkDirection, Faults>,
     paths: BTreeMap<LinkDirection, SimulatedPath>,
     sent: TrafficCount,
+    /// At most one value of each type.
+    shared: Vec<Arc<dyn Any + Send + Sync>>,
 }
 
 impl MemoryNetwork {
@@ -93,6 +98,7 @@ impl MemoryNetwork {
             nats: Vec::new(),
             flows: Flows::default(),
             cuts: BTreeSet::new(),
+            rejecting: BTreeSet::new(),
             udp_blocked: BTreeSet::new(),
             listeners: BTreeMap::new(),
             link_listeners: BTreeMap::new(),
@@ -102,6 +108,7 @@ impl MemoryNetwork {
             link_faults: BTreeMap::new(),
             paths: BTreeMap::new(),
             sent: TrafficCount::default(),
+            shared: Vec::new(),
         };
         Self { state: Arc::new(Mutex::new(state)) }
     }
@@ -153,18 +160,30 @@ impl MemoryNetwork {
         self.state.lock().cuts.extend([(a, b), (b, a)]);
     }
 
+    /// Like [`partition`](Self::partition), but each side finds the other's port closed, as behind a
+    /// firewall that sends ICMP "port unreachable".
+    pub fn reject(&self, a: SocketAddr, b: SocketAddr) {
+        self.partition(a, b);
+        self.state.lock().rejecting.extend([(a, b), (b, a)]);
+    }
+
+    pub(crate) fn is_rejecting(&self, from: SocketAddr, to: SocketAddr) -> bool {
+        self.state.lock().rejecting.contains(&(from, to))
+    }
+
     /// Drops all traffic from `from` to `to` until [`heal`](Self::heal). The reverse direction is
     /// unaffected.
     pub fn cut(&self, from: SocketAddr, to: SocketAddr) {
         self.state.lock().cuts.insert((from, to));
     }
 
-    /// Reverts every [`partition`](Self::partition), [`cut`](Self::cut),
+    /// Reverts every [`partition`](Self::partition), [`reject`](Self::reject), [`cut`](Self::cut),
     /// [`block_udp`](Self::block_udp) and [`block_tcp_links`](Self::block_tcp_links). Other
     /// faults remain.
     pub fn heal(&self) {
         let mut state = self.state.lock();
         state.cuts.clear();
+        state.rejecting.clear();
         state.udp_blocked.clear();
         state.links_blocked.clear();
     }
@@ -241,6 +260,17 @@ impl MemoryNetwork {
         let direction = (from, to);
         let has_total_loss = state.faults_for(&direction).is_total();
         is_up(&from) && is_up(&to) && !state.cuts.contains(&direction) && !has_total_loss
+    }
+
+    /// The network's one value of this type, which is created at its first use. It can stand in for
+    /// a server that all nodes share, such as a database.
+    pub fn shared<T: Default + Send + Sync + 'static>(&self) -> Arc<T> {
+        let shared = &mut self.state.lock().shared;
+        shared.iter().find_map(|value| Arc::clone(value).downcast().ok()).unwrap_or_else(|| {
+            let value = Arc::<T>::default();
+            shared.push(value.clone());
+            value
+        })
     }
 
     /// The total traffic sent so far, including QUIC overhead and lost datagrams.

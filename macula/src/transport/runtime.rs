@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
+use nebula_util::task::Process;
 use quinn::{AsyncTimer, AsyncUdpSocket, Runtime};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
@@ -24,19 +25,20 @@ const MAX_DRAIN_TIME: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub(super) struct EndpointRuntime<R> {
     inner: R,
+    process: Process,
     /// Taken for the first task that quinn spawns, which is the endpoint's driver.
     released: Mutex<Option<CancellationToken>>,
 }
 
 impl<R> EndpointRuntime<R> {
     pub(super) fn new(inner: R, released: CancellationToken) -> Self {
-        Self { inner, released: Mutex::new(Some(released)) }
+        Self { inner, process: Process::current(), released: Mutex::new(Some(released)) }
     }
 }
 
 impl<R: Runtime> Runtime for EndpointRuntime<R> {
     fn spawn(&self, future: BoxFuture<'static, ()>) {
-        let mut driver = tokio::spawn(future);
+        let mut driver = tokio::spawn(self.process.own(future));
         let Some(released) = self.released.lock().take() else { return };
         self.inner.spawn(Box::pin(async move {
             tokio::select! {

@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use futures_util::future::join_all;
 use nebula_util::sync::Mutex;
+use nebula_util::task;
 use quinn::{ClientConfig, ConnectError, Connecting, EndpointConfig, TokioRuntime};
 use tokio_util::sync::CancellationToken;
 
@@ -75,7 +76,7 @@ impl SourcePorts {
         // An endpoint reserves megabytes for its receive buffer, so a task drops it as soon as its
         // connection has drained, instead of leaving that to the next dial.
         let shared = Arc::clone(&self.state);
-        tokio::spawn(async move {
+        task::spawn(async move {
             endpoint.wait_idle().await;
             shared.lock().endpoints.retain(|endpoint| endpoint.open_connections() > 0);
         });

@@ -1,4 +1,4 @@
-//! Activates an actor in a task of its own: claims the key, and calls the application's loader.
+//! Activates an actor in a task of its own: waits for its key, and calls the application's loader.
 //!
 //! An activation belongs to its key, not to the call that triggered it. It serves all calls in the
 //! mailbox, and continues if they give up. It holds the key's `Turn`, the exclusive right to use or
@@ -6,7 +6,7 @@
 //!
 //! - The loader returns the actor, and the turn passes to the first waiting call.
 //! - It times out, and another activation starts if calls still wait.
-//! - The claim or the loader fails, and all waiting calls are rejected.
+//! - The key belongs to another node or the loader fails, and all waiting calls are rejected.
 
 // An activation serves every call in the mailbox, so it runs in its own task under its own timeout.
 // If it ran within the first call, a backlog would hand each attempt to the call with the least
@@ -26,7 +26,8 @@ use nebula_util::text::Safe;
 use tokio::time::{Instant, timeout_at};
 
 use super::Key;
-use super::placement::claim::KeyClaim;
+use super::placement::handoff::Grant;
+use super::placement::reactivation::Progress;
 use super::registry::{Actors, MailboxWaiter, WaitingCall, acquire_slot, not_hosted_here};
 use super::supervise::{Interruption, supervise};
 use super::turn::{ActiveActor, ActorKey, Turn};
@@ -96,8 +97,8 @@ impl<T: Send + 'static> Turn<T> {
         actors.spawn(Activation::new(self, &actors).run(request).map(drop).boxed());
     }
 
-    /// Activates the actor without a call. Returns whether that has failed for a transient reason.
-    pub(super) async fn activate_without_call(self, actors: &Arc<Actors<T>>) -> bool {
+    /// Activates the actor without a call.
+    pub(super) async fn activate_without_call(self, actors: &Arc<Actors<T>>) -> Progress {
         Activation::new(self, actors).run(ActivationRequest::default()).await
     }
 }
@@ -108,16 +109,27 @@ impl<T: Send + 'static> Activation<T> {
         Self { turn, actors: Arc::clone(actors), rejection: Some(not_hosted_here()) }
     }
 
-    /// Returns whether the activation has failed for a reason that may be transient.
-    async fn run(mut self, request: ActivationRequest) -> bool {
+    async fn run(mut self, request: ActivationRequest) -> Progress {
         let actors = Arc::clone(&self.actors);
         let id = self.turn.id;
-        let Some(key) = actors.with_table(|table| table.begin_claim(id)) else { return false };
+        let key = actors.with_table(|table| table.entry(id).map(|entry| Arc::clone(&entry.key)));
+        let Some(key) = key else { return Progress::Done };
+        let deadline = || {
+            (Instant::now() + MIN_TIMEOUT).max(request.latest_deadline.unwrap_or_else(Instant::now))
+        };
 
-        let now = Instant::now();
-        let deadline = request.latest_deadline.unwrap_or(now).max(now + MIN_TIMEOUT);
+        let grant = match timeout_at(deadline(), actors.acquire(id, &key).boxed()).await {
+            Ok(Ok(grant)) => grant,
+            Ok(Err(_)) => return Progress::Blocked,
+            // The key's former node is slow. The next activation asks again if calls still wait.
+            Err(_) => {
+                self.rejection = None;
+                return Progress::Blocked;
+            }
+        };
 
-        let load = load(&actors, id, &key, deadline, request).boxed();
+        let deadline = deadline();
+        let load = load(&actors, &key, grant, deadline, request).boxed();
         self.rejection = match timeout_at(deadline, load).await {
             Ok(Ok(actor)) => {
                 self.turn.actor = Some(Box::new(actor));
@@ -135,50 +147,48 @@ impl<T: Send + 'static> Activation<T> {
             Ok(Err(refusal)) => Some(refusal),
         };
 
-        // Decide whether the failure may be transient.
         match &self.rejection {
-            Some(Refusal::Overloaded { .. }) => true,
-            Some(refusal) if refusal.activation_failure().is_some() => true,
-            // If the key belongs here, either a long call still holds its shard on the former
-            // owner, or the lock voters are unavailable.
-            Some(Refusal::Unavailable(_)) => actors.ranks_first(&key),
-            Some(_) => false,
+            Some(Refusal::Overloaded { .. }) => Progress::Failed,
+            Some(refusal) if refusal.activation_failure().is_some() => Progress::Failed,
+            // The lease has lapsed.
+            Some(Refusal::Unavailable(_)) => Progress::Blocked,
             // Without a rejection or an actor, the activation has timed out.
-            None => self.turn.actor.is_none(),
+            None if self.turn.actor.is_none() => Progress::Failed,
+            Some(_) | None => Progress::Done,
         }
     }
 }
 
-/// Claims the key, waits for a loader's slot, and runs the application's loader.
+/// Waits for a loader's slot, and runs the application's loader.
 async fn load<T: Send + 'static>(
     actors: &Arc<Actors<T>>,
-    id: u32,
     key_text: &Arc<str>,
+    Grant { tenure, token }: Grant,
     deadline: Instant,
     request: ActivationRequest,
 ) -> Result<ActiveActor<T>, Refusal> {
     let ActivationRequest { headers, has_backpressure, .. } = request;
-    let lock = KeyClaim { actors, id, key: key_text }.acquire().await?;
 
     // Stalled loaders must not take the slots of active actors, so methods share this gate only if
     // the service sets `max_concurrent`. A cast must not be rejected for overload.
     let shed_by = (!has_backpressure).then_some(deadline);
     let _slot = acquire_slot(&actors.gates.shared, &headers, shed_by).await?;
 
-    let token = lock.as_ref().map(|lock| lock.token());
     let key = ActorKey(Key::for_actor(Arc::clone(key_text), token, actors));
     let scope = actors.scope(key_text, deadline, headers);
     let loader_key = key.0.clone();
     let loader = async { (actors.loader)(loader_key).await };
 
-    match supervise(scope, deadline, lock.clone(), loader).await {
-        Ok(Ok(value)) => Ok(ActiveActor { value, is_single_use: key.0.is_discarded(), key, lock }),
+    match supervise(scope, deadline, tenure.clone(), loader).await {
+        Ok(Ok(value)) => {
+            Ok(ActiveActor { value, is_single_use: key.0.is_discarded(), key, tenure })
+        }
         Ok(Err(refusal)) => {
             actors.report_failure(key_text, IncidentCause::LoaderFailed, &refusal);
             Err(refusal)
         }
         Err(Interruption::TimedOut) => Err(Refusal::Expired),
-        Err(Interruption::LostLock) => Err(not_hosted_here()),
+        Err(Interruption::Lapsed) => Err(not_hosted_here()),
         Err(panicked) => {
             let refusal = Refusal::activation_failed(format_args!("the loader {panicked}"));
             actors.report_failure(key_text, IncidentCause::LoaderPanicked, &refusal);

@@ -21,12 +21,12 @@ use nebula_util::text::Safe;
 use tokio::time::{Instant, sleep_until};
 
 use super::registry::{Actors, CallAdmission};
-use super::supervise::{Interruption, in_scope, lock_lost};
+use super::supervise::{Interruption, in_scope, lapsed};
 use super::turn::Turn;
 use crate::contract::context::{Context, outlive_caller};
 use crate::contract::payload::values::TypedPayload;
 use crate::contract::wire_keys::KEY_HEADER;
-use crate::locks::Lock;
+use crate::lease::tenure::Tenure;
 use crate::serve::failure::Failure;
 use crate::serve::input::{DispatchResult, ErasedHandlerFuture, Input, Started};
 use crate::serve::plugin::Refusal;
@@ -51,16 +51,15 @@ pub(super) struct KeyedHandler<T: Send + 'static> {
     pub(super) start: fn(Turn<T>, u16, &mut Input<'_>) -> Started,
 }
 
-/// A method that has started. Fields are dropped in this order, so the lock is released after the
-/// actor.
+/// A method that has started.
 pub(super) struct RunningMethod {
     future: Pin<Box<dyn ErasedHandlerFuture>>,
     _slot: Permit,
-    /// Resolves when the method must stop: its lock is lost, its service has stopped, or `deadline`
+    /// Resolves when the method must stop: its lease has lapsed, its service has stopped, or `deadline`
     /// has passed. Created when the method first waits, so a method that never waits does not pay
     /// for it.
     stop: Option<BoxFuture<'static, Box<Failure>>>,
-    lock: Option<Arc<Lock>>,
+    tenure: Option<Arc<Tenure>>,
     /// The end of the time that a plugin allows the method.
     deadline: Option<Instant>,
 }
@@ -83,13 +82,13 @@ impl RunningMethod {
         }
 
         // The method waits for the first time.
-        let lock = self.lock.clone();
+        let tenure = self.tenure.take();
         let deadline = self.deadline;
         let stopped = actors.host_context().map(|host_context| host_context.stopped.clone());
         let stop = async move {
             tokio::select! {
                 biased;
-                () = lock_lost(lock) => StopReason::Closing.into(),
+                () = lapsed(tenure) => StopReason::Closing.into(),
                 () = or_pending(stopped.as_ref().map(|stop| stop.cancelled())) => StopReason::Closing.into(),
                 () = or_pending(deadline.map(sleep_until)) => {
                     let executed = true;
@@ -145,11 +144,11 @@ impl<T: Send + 'static> KeyedHandler<T> {
 
         let deadline =
             self.cx.unrecorded_extension::<MethodTimeLimit>().map(|limit| Instant::now() + limit.0);
-        let lock = turn.lock();
+        let tenure = turn.tenure();
         let input = &mut Input::start(self.cx.local_clone(), values);
         Poll::Ready(match (self.start)(turn, self.method, input).0 {
             DispatchResult::Handler(future) => {
-                Ok(RunningMethod { future, _slot, stop: None, lock, deadline })
+                Ok(RunningMethod { future, _slot, stop: None, tenure, deadline })
             }
             _ => Err(RpcError::UnknownMethod.into()),
         })

@@ -34,7 +34,7 @@ pub struct Key(Arc<KeyState>);
 
 struct KeyState {
     text: Arc<str>,
-    token: Option<FencingToken>,
+    token: FencingToken,
     is_discarded: AtomicBool,
     deactivated: CancellationToken,
     /// `None` for a detached key. These references are weak, and are only read.
@@ -42,15 +42,15 @@ struct KeyState {
 }
 
 impl Key {
-    /// Creates a key without a node or fencing token, for an actor that a test constructs directly.
+    /// Creates a key without a node and with the token 0, for an actor that a test constructs directly.
     #[inline]
     pub fn detached(text: &str) -> Self {
-        Self::new(text.into(), None, None)
+        Self::new(text.into(), FencingToken::new(0), None)
     }
 
     pub(super) fn for_actor<T: Send + 'static>(
         text: Arc<str>,
-        token: Option<FencingToken>,
+        token: FencingToken,
         actors: &Arc<Actors<T>>,
     ) -> Self {
         let weak: Weak<Actors<T>> = Arc::downgrade(actors);
@@ -64,7 +64,7 @@ impl Key {
     #[inline]
     fn new(
         text: Arc<str>,
-        token: Option<FencingToken>,
+        token: FencingToken,
         owner: Option<(Host, Weak<dyn Any + Send + Sync>)>,
     ) -> Self {
         Self(Arc::new(KeyState {
@@ -127,13 +127,14 @@ impl Key {
         &self.0.text
     }
 
-    /// The fencing token of the actor's lock, if the service is
-    /// [exclusive](nebula::Service::exclusive).
+    /// The [fencing token](crate::guide::locks#fencing-tokens) of this activation. A later
+    /// activation of the key has an equal or greater token, and a strictly greater one if it is on
+    /// another node.
     ///
-    /// A later activation of this key has an equal or greater token, and a strictly greater one if
-    /// it is on another node.
+    /// If the service is not `global`, each node has its own actors, and the token says when the
+    /// service has started.
     #[inline]
-    pub fn token(&self) -> Option<FencingToken> {
+    pub fn token(&self) -> FencingToken {
         self.0.token
     }
 

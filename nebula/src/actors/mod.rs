@@ -5,15 +5,14 @@
 // Control flow:
 //
 // 1. The generated `key(..)` sets a header, and pins the call to the key's owner (`client.rs`).
-// 2. On the server, `actors.rs` queues the call in the actor's mailbox (`logic/mailbox.rs`).
-// 3. If the actor is not active, `activation.rs` spawns a task that claims the key from the other
-//    nodes (`placement/`, `logic/claims.rs`) and runs the loader.
+// 2. On the server, `registry.rs` queues the call in the actor's mailbox (`logic/mailbox.rs`).
+// 3. If the actor is not active, `activation.rs` spawns a task that waits until the lease gives the
+//    key to this node (`placement/`, `logic/placement.rs`), and runs the loader.
 // 4. `handler.rs` waits for exclusive access (`turn.rs`) and then for a slot, runs the method, and
 //    moves it to a task if the caller leaves.
 //
-// `plugin.rs` starts the task of `upkeep.rs`, which watches the directory, hands keys off
-// (`logic/handoff.rs`) and deactivates actors. `logic/held_shards.rs` delays the drain of busy
-// shards. The core's `Sequencer` keeps the calls of a key in order, on both sides.
+// `plugin.rs` starts the task of `upkeep.rs`, which follows the lease and deactivates actors. The
+// core's `Sequencer` keeps the calls of a key in order, on both sides.
 
 // Nearly all of this module is generic over the actor type, so that it generates no machine code in
 // programs without keyed services.

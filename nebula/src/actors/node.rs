@@ -25,7 +25,6 @@ use crate::call::client::handle::Handle;
 use crate::contract::info::ServiceInfo;
 use crate::contract::payload::method::Service as Contract;
 use crate::contract::status::Status;
-use crate::contract::wire_keys::EXCLUSIVE_METADATA;
 use crate::serve::dispatch::{Described, Dispatch, Provider};
 use crate::serve::input::{DispatchResult, Input, Started};
 use crate::serve::instance::Service;
@@ -81,6 +80,8 @@ impl Service {
     ///
     /// An activation continues if its calls time out or are cancelled. A panic counts as an error.
     /// Except for a `Status`, the node logs `activation failed`, and `nebula doctor` reports it.
+    ///
+    /// A `global` service needs an [arbiter](crate::guide::leases), and fails to start without one.
     ///
     /// Loaders have 1,024 slots of their own. If the service sets `max_concurrent`, loaders and
     /// methods share that limit, so stalled loaders can delay active actors.
@@ -168,9 +169,9 @@ impl Service {
     }
 
     /// Activates an actor of a [keyed](Self::keyed) service on its new node after a planned move,
-    /// without waiting for a call, so that its [timers](Key::every) continue. An
-    /// [exclusive](Self::exclusive) actor that has lost its lock is activated again once the voters
-    /// are back, however long that takes.
+    /// without waiting for a call, so that its [timers](Key::every) continue. An actor
+    /// whose [lease](crate::guide::leases) has lapsed is activated again once the arbiter is back,
+    /// however long that takes.
     ///
     /// The new node runs up to 32 such activations at a time, and retries a failed one with backoff
     /// for about a minute. This is best effort: it does not happen after a crash, or if no other
@@ -180,28 +181,6 @@ impl Service {
     #[inline]
     pub fn reactivate_after_move(self) -> Self {
         self.set_keyed("reactivate_after_move", |settings| settings.reactivates = true)
-    }
-
-    /// Limits a [keyed](Self::keyed) service to one actor per key even during a network partition.
-    ///
-    /// Keys are divided into 64 shards. An actor lives only while its node holds the shard's
-    /// [lock](crate::lock), and receives its [fencing token](Key::token). The cluster therefore
-    /// needs Raft voters, and the keys of a crashed node are unavailable for up to 8 s.
-    ///
-    /// All providers must agree on this setting. A provider that disagrees fails to start, as does
-    /// a service that is not keyed.
-    ///
-    /// # Shards
-    ///
-    /// A shard's lock has a name such as `Cart/17`, and activating its first actor takes a Raft
-    /// write. If the lock is lost, running methods are cancelled at their next await.
-    ///
-    /// Shards are placed and moved as a whole. So the load is less even, at most 64 nodes host
-    /// actors, and one long call keeps its whole shard on the old node.
-    #[inline]
-    pub fn exclusive(self) -> Self {
-        let service = self.set_keyed("exclusive", |settings| settings.is_exclusive = true);
-        service.metadata(EXCLUSIVE_METADATA, "yes")
     }
 
     /// Changes a setting of a keyed service. Any other service records the setting's `name`, so

@@ -11,6 +11,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use arc_swap::ArcSwapOption;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use macula::identity::NodeId;
@@ -20,20 +21,18 @@ use nebula_util::sync::Mutex;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, timeout_at};
 
-use super::logic::held_shards::CallChain;
 use super::logic::mailbox::{RunTime, Waiter};
-use super::logic::peers::Member;
-use super::logic::table::{Arrival, Availability, Settings, Table};
+use super::logic::placement::LeaseView;
+use super::logic::table::{Arrival, Availability, Table};
 use super::plugin::HostContext;
 use super::turn::{ActiveActor, Turn};
 use super::{Key, LeaveReason};
 use crate::actors::client::check_key;
-use crate::call::options::headers::actor_hash;
 use crate::contract::context::Context;
-use crate::contract::fields::WaitingActors;
 use crate::contract::info::ServiceInfo;
-use crate::contract::info::sticky_key::StickyKey;
 use crate::contract::wire_keys::KEY_HEADER;
+use crate::lease::logic::view::{HolderId, View};
+use crate::lease::tenure::Tenure;
 use crate::serve::admission::gates::ServiceGates;
 use crate::serve::plugin::Refusal;
 
@@ -46,23 +45,9 @@ const REJECTION_MARGIN: Duration = Duration::from_millis(100);
 pub(crate) type LoaderFn<T> =
     Box<dyn Fn(Key) -> BoxFuture<'static, Result<T, Refusal>> + Send + Sync>;
 pub(crate) type OnLeaveFn<T> = for<'o> fn(&'o mut T, LeaveReason) -> BoxFuture<'o, ()>;
-pub(super) type ActorTable<T> = Table<NodeId, Box<ActiveActor<T>>, MailboxWaiter<T>>;
+pub(super) type ActorTable<T> = Table<Box<ActiveActor<T>>, MailboxWaiter<T>>;
 /// A turn with the run time of the waiter's method, or why the actor was not activated.
 type Grant<T> = Result<(Turn<T>, RunTime), Refusal>;
-
-impl Member for NodeId {
-    type KeyHash = StickyKey;
-
-    #[inline]
-    fn weight(self, key_hash: StickyKey) -> u64 {
-        key_hash.weight(&self)
-    }
-
-    #[inline]
-    fn digest(self, incarnation: u64) -> u64 {
-        StickyKey::of(&incarnation).weight(&self)
-    }
-}
 
 /// A call or a timer in a mailbox.
 pub(super) struct MailboxWaiter<T: Send + 'static> {
@@ -118,38 +103,13 @@ impl<T: Send + 'static> Waiter for MailboxWaiter<T> {
     fn has_backpressure(&self) -> bool {
         self.call().is_some_and(|call| call.has_backpressure)
     }
-
-    fn chain_length(&self) -> u8 {
-        self.call().map_or(0, |call| chain_length(&call.headers))
-    }
-}
-
-/// The call chain of an incoming call: the actors that wait for it.
-struct IncomingChain<'c, T: Send + 'static> {
-    actors: &'c Actors<T>,
-    cx: &'c Context,
-}
-
-impl<T: Send + 'static> CallChain for IncomingChain<'_, T> {
-    fn length(&self) -> u8 {
-        chain_length(self.cx.unrecorded_headers())
-    }
-
-    fn contains(&self, key: &str) -> bool {
-        let Some(WaitingActors(chain)) = self.cx.unrecorded_headers().field() else { return false };
-        let host = self.actors.host_context();
-        host.is_some_and(|host| chain.contains(&actor_hash(host.info.service_name(), key)))
-    }
-}
-
-#[inline]
-fn chain_length(headers: &Headers) -> u8 {
-    headers.field().map_or(0, |WaitingActors(chain)| chain.len().try_into().unwrap_or(u8::MAX))
 }
 
 /// The actors of one service on one node.
 pub(crate) struct Actors<T: Send + 'static> {
     pub(super) table: Mutex<ActorTable<T>>,
+    /// The tenure that the table knows. Changes only under the table's lock.
+    pub(super) tenure: ArcSwapOption<Tenure>,
     pub(super) loader: LoaderFn<T>,
     pub(super) on_leave: OnLeaveFn<T>,
     pub(super) info: &'static ServiceInfo,
@@ -181,8 +141,8 @@ impl<T: Send + 'static> Actors<T> {
         on_leave: OnLeaveFn<T>,
     ) -> Self {
         Self {
-            // A placeholder id and incarnation, until `Table::start` sets those of the node.
-            table: Mutex::new(Table::new((NodeId::from_bytes([0; 32]), 0))),
+            table: Mutex::new(Table::new()),
+            tenure: ArcSwapOption::empty(),
             loader,
             on_leave,
             info,
@@ -207,7 +167,7 @@ impl<T: Send + 'static> Actors<T> {
         let actors = Self { is_single_actor: true, ..Self::new(info, loader, on_leave) };
         actors.with_table(|table| {
             table.set_availability(Availability::Serving);
-            table.mark_peers_discovered();
+            table.set_lease(without_lease(0));
         });
         actors
     }
@@ -260,9 +220,7 @@ impl<T: Send + 'static> Actors<T> {
                 queued = Some((grant, call.clone()));
                 MailboxWaiter { sender, kind: WaiterKind::Call(call) }
             };
-            let settings = table.settings();
-            let chain = IncomingChain { actors: self, cx };
-            let arrival = table.arrive(key, || placement_hash(key, settings), &chain, &mut waiter);
+            let arrival = table.arrive(key, &mut waiter);
 
             // Without a usable actor, the call waits for the activation like any later one.
             if let Arrival::Turn(id, actor) = &arrival
@@ -376,12 +334,11 @@ pub(super) async fn acquire_slot(
     slot.map_err(|retry_after| Refusal::Overloaded { retry_after })
 }
 
-/// The hash by which a key is assigned to a node. In an exclusive service, all keys of a shard have
-/// the same hash, because they share one lock.
+/// Gives all keys to a node whose actors no other node can call.
 #[inline]
-pub(super) fn placement_hash(key: &str, settings: Settings) -> StickyKey {
-    let hash = StickyKey::of(key);
-    if settings.is_exclusive { hash.of_part() } else { hash }
+pub(super) fn without_lease(token: u64) -> LeaseView {
+    let me = HolderId { node: NodeId::from_bytes([0; 32]), run: 0, term: 0 };
+    LeaseView { me, view: Arc::new(View::alone(me, token)), tenure: Some(0), is_synced: true }
 }
 
 /// The rejection that makes the caller try the next node.

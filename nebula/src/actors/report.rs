@@ -28,9 +28,8 @@ pub(crate) trait ErasedActors: Send + Sync {
     /// The number of actors, including those that are activating or deactivating.
     fn count(&self) -> usize;
 
-    /// Deactivates the present actors, and then serves only this node's own calls. An actor that
-    /// those calls activate is released to any node that claims its key, because other nodes cannot
-    /// call this one.
+    /// Deactivates the present actors, and then serves only this node's own calls. Those activate
+    /// actors only while no other node serves, because other nodes cannot call this one.
     fn serve_only_local_calls(&self);
 
     /// Whether `serve_only_local_calls` was called.

@@ -17,14 +17,14 @@ use tokio::time::{Instant, timeout_at};
 use super::registry::Actors;
 use crate::contract::context::HandlerScope;
 use crate::contract::wire_keys::KEY_HEADER;
-use crate::locks::Lock;
+use crate::lease::tenure::Tenure;
 
 /// Why an actor's code did not complete.
 #[derive(Debug)]
 pub(super) enum Interruption {
     TimedOut,
     Panicked(String),
-    LostLock,
+    Lapsed,
 }
 
 impl fmt::Display for Interruption {
@@ -32,7 +32,7 @@ impl fmt::Display for Interruption {
         match self {
             Self::TimedOut => f.write_str("timed out"),
             Self::Panicked(message) => write!(f, "panicked: {}", Safe(message)),
-            Self::LostLock => f.write_str("lost its lock"),
+            Self::Lapsed => f.write_str("lost its lease"),
         }
     }
 }
@@ -44,10 +44,10 @@ impl<T: Send + 'static> Actors<T> {
         match self.host_context() {
             Some(host_context) => {
                 let work = host_context.stopped.clone().run_until_cancelled_owned(work);
-                host_context
-                    .unfinished
-                    .tasks
-                    .spawn_on(work.map(drop).boxed(), &host_context.runtime);
+                host_context.unfinished.tasks.spawn_on(
+                    host_context.process.own(work).map(drop).boxed(),
+                    &host_context.runtime,
+                );
             }
             None if self.is_single_actor => crate::call::plan::calling_node::spawn(work),
             None => drop(work),
@@ -64,28 +64,28 @@ impl<T: Send + 'static> Actors<T> {
     }
 }
 
-/// Runs `work` in `scope` until `deadline`, while `lock` is held.
+/// Runs `work` in `scope` until `deadline`, while `tenure` lasts.
 pub(super) async fn supervise<R>(
     scope: HandlerScope,
     deadline: Instant,
-    lock: Option<Arc<Lock>>,
+    tenure: Option<Arc<Tenure>>,
     work: impl Future<Output = R>,
 ) -> Result<R, Interruption> {
     tokio::select! {
         biased;
-        () = lock_lost(lock) => Err(Interruption::LostLock),
+        () = lapsed(tenure) => Err(Interruption::Lapsed),
         result = timeout_at(deadline, in_scope(scope, work)) => {
             result.unwrap_or(Err(Interruption::TimedOut))
         }
     }
 }
 
-/// Resolves when the lock is lost, and never if there is no lock.
-pub(super) async fn lock_lost(lock: Option<Arc<Lock>>) {
-    match lock {
-        Some(lock) => drop(lock.hold(pending::<()>()).await),
-        None => pending().await,
-    }
+/// Resolves when the tenure has ended, and never if there is none. Each poll reads the clock,
+/// because after a stall the actor's own timers may fire first.
+pub(super) async fn lapsed(tenure: Option<Arc<Tenure>>) {
+    let Some(tenure) = tenure else { return pending().await };
+    let mut ended = pin!(tenure.ended());
+    poll_fn(|cx| if tenure.is_held() { ended.as_mut().poll(cx) } else { Poll::Ready(()) }).await;
 }
 
 /// Enters `scope` for each poll of `work`, and turns a panic into an error.

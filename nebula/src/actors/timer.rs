@@ -175,9 +175,9 @@ impl<T: Send + 'static> Actors<T> {
             .timer_meter()
             .begin(WorkStart { key: Some(key.as_str().to_owned()), ..WorkStart::default() });
         let scope = self.scope(key.as_str(), deadline, work.inherited_headers());
-        let lock = turn.lock();
+        let tenure = turn.tenure();
         let actor = turn.begin();
-        let run = supervise(scope, deadline, lock, async move { method(actor).await });
+        let run = supervise(scope, deadline, tenure, async move { method(actor).await });
         let result = run.instrument(work.span().clone()).await.map_err(|cause| cause.to_string());
         work.finish_with(&result);
         match result {

@@ -16,16 +16,16 @@ use super::Key;
 use super::activation::ActivationRequest;
 use super::logic::mailbox::{RunTime, Waiter as _};
 use super::registry::{ActorTable, Actors, MailboxWaiter};
-use crate::locks::Lock;
+use crate::lease::tenure::Tenure;
 
-/// An active actor. Fields are dropped in this order, so the lock is released last.
+/// An active actor.
 pub(super) struct ActiveActor<T> {
     pub(super) value: T,
     pub(super) key: ActorKey,
     /// The loader has discarded the actor, which therefore serves exactly one call.
     pub(super) is_single_use: bool,
-    /// The lock of the actor's shard, if the service is exclusive.
-    pub(super) lock: Option<Arc<Lock>>,
+    /// The tenure in which the actor was activated, if its service is global.
+    pub(super) tenure: Option<Arc<Tenure>>,
 }
 
 /// The key of an actor, which stops the actor's timers when it is dropped.
@@ -39,13 +39,13 @@ impl Drop for ActorKey {
 
 impl<T> ActiveActor<T> {
     /// Whether the actor may run a method: it is not discarded, unless its single call is still to
-    /// come, and it has not lost its lock.
+    /// come, and its lease has not lapsed.
     pub(super) fn is_usable(&self) -> bool {
-        (self.is_single_use || !self.key.0.is_discarded()) && !self.has_lost_lock()
+        (self.is_single_use || !self.key.0.is_discarded()) && !self.has_lapsed()
     }
 
-    fn has_lost_lock(&self) -> bool {
-        self.lock.as_ref().is_some_and(|lock| !lock.is_held())
+    fn has_lapsed(&self) -> bool {
+        self.tenure.as_ref().is_some_and(|tenure| !tenure.is_held())
     }
 }
 
@@ -88,9 +88,9 @@ impl<T: Send + 'static> Turn<T> {
         self.actor.as_ref().is_some_and(|actor| actor.is_usable())
     }
 
-    /// The lock that must be held while the actor's code runs.
-    pub(super) fn lock(&self) -> Option<Arc<Lock>> {
-        self.actor.as_ref()?.lock.clone()
+    /// The tenure that must last while the actor's code runs.
+    pub(super) fn tenure(&self) -> Option<Arc<Tenure>> {
+        self.actor.as_ref()?.tenure.clone()
     }
 
     /// Returns the actor, to run a `&mut self` method on it.
@@ -149,19 +149,19 @@ impl<T: Send + 'static> Drop for Turn<T> {
         let Some(actors) = self.actors.take() else { return };
 
         // An actor is dropped if its `&mut self` method was interrupted, or if it is unusable. If
-        // it has lost its lock and was not discarded, it may be reactivated.
+        // its lease has lapsed and it was not discarded, it may be reactivated.
         let mut key_to_reactivate = None;
         if self.is_mutating || !self.is_ready() {
-            let actor = self.actor.as_ref().filter(|actor| actor.has_lost_lock());
+            let actor = self.actor.as_ref().filter(|actor| actor.has_lapsed());
             key_to_reactivate =
                 actor.map(|actor| actor.key.0.clone()).filter(|key| !key.is_discarded());
             self.drop_actor();
         }
 
-        let next = actors.with_table(|table| self.finish(table));
         if let Some(key) = key_to_reactivate {
-            actors.reactivate_unlocked(key.as_str());
+            actors.reactivate_if_wanted(key.as_str());
         }
+        let next = actors.with_table(|table| self.finish(table));
         match next {
             None => {}
             Some(NextTurn::Grant(waiter, actor, run_time)) => {

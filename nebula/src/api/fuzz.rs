@@ -6,17 +6,20 @@
 use std::collections::BTreeMap;
 
 pub use macula::fuzz::Target;
+use macula::identity::NodeId;
 use nebula_codec::Format;
 use nebula_codec::text::{MAX_TEXT, text_of};
 
-use crate::actors::logic::claims::Answer;
 use crate::actors::placement::exchange;
+use crate::cache::invalidation;
 use crate::cluster::logic::runtime::Runtime;
 use crate::cluster::{Selector, Topology};
 use crate::contract::payload::args::Args;
 use crate::contract::payload::shape::{Shape, ShapeOf};
 use crate::events::fuzz as leaf_events;
 use crate::fleets::fuzz as lookup;
+use crate::lease::logic::view::{HolderId, View};
+use crate::lease::wire::{decode_heartbeat, encode};
 
 /// The arguments of a method with one parameter of each kind.
 type FuzzedArgs = (u64, String, Vec<Option<Vec<String>>>, BTreeMap<String, u32>, Selector);
@@ -34,7 +37,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "value_text", run: value_text, samples: values, memory: (1, 64 << 10) },
     Target { name: "selector", run: selector, samples: selectors, memory: (200, 64 << 10) },
     Target { name: "topology", run: topology, samples: topologies, memory: (400, 64 << 10) },
-    Target { name: "keys", run: keys, samples: key_messages, memory: (64, 64 << 10) },
+    Target { name: "lease", run: lease, samples: lease_messages, memory: (64, 64 << 10) },
     Target { name: "lookup", run: lookup::run, samples: lookup::samples, memory: (400, 64 << 10) },
     Target {
         name: "leaf_events",
@@ -44,19 +47,32 @@ pub const TARGETS: &[Target] = &[
     },
 ];
 
-fn keys(bytes: &[u8]) {
-    if let Some(round_tripped) =
-        exchange::decode_request(bytes).and_then(|request| postcard::to_vec(&request).ok())
-    {
-        assert!(exchange::decode_request(&round_tripped).is_some(), "round trip failed");
+const HOLDER: HolderId = HolderId { node: NodeId::from_bytes([7; 32]), run: 8, term: 1 };
+
+fn lease(bytes: &[u8]) {
+    if let Ok(view) = View::decode(Some(bytes)) {
+        assert_eq!(view.encode().as_deref(), Some(bytes), "round trip failed");
     }
-    let _ = postcard::from_bytes::<Answer<macula::identity::NodeId>>(bytes);
+    if let Some(message) = exchange::Message::decode(bytes) {
+        assert!(exchange::Message::decode(&encode(&message)).is_some(), "round trip failed");
+    }
+    let _ = decode_heartbeat(bytes, HOLDER.node);
+    let _ = postcard::from_bytes::<invalidation::Message>(bytes);
 }
 
-/// A key claim, a `Strays` message, and an answer that lists one peer.
-fn key_messages() -> Vec<Vec<u8>> {
-    let answer = [&[0, 1, 1][..], &[7; 32], &[9]].concat();
-    vec![b"\0\0\x03ada\x01\x02\x03".to_vec(), b"\x01\x01\x02\x03ada\x03bob".to_vec(), answer]
+/// A record, a heartbeat, and a message each of actors and of caches.
+fn lease_messages() -> Vec<Vec<u8>> {
+    let view = View::alone(HOLDER, 9);
+    let heartbeat = [&encode(&HOLDER)[..], &[1, 0, 5, 0, 9, 9, 1, 1, 1, 1]].concat();
+    let release = exchange::Message::Release { key: "ada", version: view.version, to: HOLDER };
+    let key = invalidation::Invalidation::Key { key_type: 3, key: "\x03ada".into() };
+    let evict = invalidation::Message::Evict(HOLDER, key);
+    vec![
+        view.encode().unwrap_or_default(),
+        heartbeat,
+        encode(&release).into(),
+        encode(&evict).into(),
+    ]
 }
 
 fn runtime(bytes: &[u8]) {

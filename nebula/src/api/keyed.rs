@@ -44,13 +44,11 @@
 //! keys. A few hot keys therefore make the load uneven. Do not restrict calls with a selector or a
 //! version, because only the owner can run them.
 //!
-//! While nodes start, pause and stop gracefully, a key has one actor at a time. The exception is
-//! nodes that start concurrently without an existing provider: they act as if partitioned until
-//! they connect.
+//! The providers hold a [lease](crate::guide::leases), whose view gives each key one owner. A new
+//! owner activates a key once the former one has deactivated it, or its lease has expired.
 //!
-//! When a partition heals, both actors of a key are deactivated, because each may have missed the
-//! other's writes. The old one is deactivated even if the second is already gone. A node that was
-//! declared dead cannot know which keys are affected, so it deactivates all its actors.
+//! A node that loses its lease drops all its actors without `on_leave`, and stops their running
+//! methods at the next await.
 //!
 //! # Ordering
 //!
@@ -103,21 +101,13 @@
 //! drain succeeds once all actors are deactivated. A stopping service keeps its keys while their
 //! methods run, and aborts them after 50 s.
 //!
-//! In [exclusive mode](nebula::Service::exclusive), a running method, timer or loader keeps its
-//! shard on the node, also if the service is paused or not ready. The service stays listed, and
-//! runs the nested calls to that shard for which its running actors may be waiting: those that come
-//! from them, on whichever node, and those that are nested deeper than a call in the shard. Other
-//! calls to the shard wait until it has moved, and so do those of `on_leave`, which therefore times
-//! out. So does a call that waits in the mailbox of an actor whose own call is delayed in this way.
-//! A task that a method spawns and awaits needs a client `within` the method's context.
-//!
 //! A node that shuts down drains its keyed services first, so `on_leave` can still call its other
 //! services and publish events. That counts towards the grace period, but leaves the other services
 //! at least 2 s. Actors that remain 5 s after the grace period are dropped without `on_leave`, and
 //! `shutdown` returns an error. If no other node serves a keyed service, its drain waits for the
 //! node's calls in flight, which may need its actors, for up to half of the grace period.
 //!
-//! A service that is merely not ready keeps its actors, except those whose keys or shards are
+//! A service that is merely not ready keeps its actors, except those whose keys are
 //! called on another node meanwhile. Their timers wait until it is ready.
 
 pub use crate::actors::*;

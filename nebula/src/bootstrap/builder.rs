@@ -1,9 +1,10 @@
 //! The builder of a node. Every setting has a default, and nothing happens before `start`.
 //!
 //! This file has the plain setters, which only record a value in `NodeSettings`. The child modules
-//! add the methods for configuration sources (`config.rs`), addresses (`network.rs`) and
-//! credentials (`trust.rs`). `start.rs` starts the node, and `assemble.rs` wires its parts.
+//! add the methods for configuration sources (`config.rs`), addresses (`network.rs`),
+//! credentials (`trust.rs`) and leases (`arbiter.rs`). `start.rs` starts the node, and `assemble.rs` wires its parts.
 
+mod arbiter;
 mod assemble;
 mod config;
 mod config_values;
@@ -59,6 +60,7 @@ use settings::NodeSettings;
 /// | join without seeds | [`local_discovery`](Self::local_discovery), [`runtime_dir`](Self::runtime_dir), and `lan` with that Cargo feature |
 /// | authenticate | [`cookie`](Self::cookie), [`accept_cookie`](Self::accept_cookie), [`certs`](Self::certs), [`certs_from_env`](Self::certs_from_env), [`allow_cookie`](Self::allow_cookie), [`require_policy`](Self::require_policy) |
 /// | define what a majority counts | [`topology`](Self::topology), [`replicas`](Self::replicas), [`replicas_file`](Self::replicas_file), [`replica_group`](Self::replica_group) |
+/// | run actors or caches on several machines | [`arbiter`](Self::arbiter), [`custom_arbiter`](Self::custom_arbiter), [`lease_duration`](Self::lease_duration) |
 /// | set defaults for calls | [`default_timeout`](Self::default_timeout), [`max_extensions`](Self::max_extensions), [`policy`](Self::policy), [`routing`](Self::routing), [`inherit_header`](Self::inherit_header), [`intercept`](Self::intercept) |
 /// | time the start and the shutdown | [`join_timeout`](Self::join_timeout), [`bootstrap_timeout`](Self::bootstrap_timeout), [`grace`](Self::grace) |
 /// | cross NATs and firewalls | [`relay`](Self::relay), [`relay_tcp`](Self::relay_tcp), [`reach`](Self::reach), [`tcp_fallback`](Self::tcp_fallback) |

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use macula::IncidentKind;
+use nebula_util::task;
 use nebula_util::text::{Safe, decode};
 
 use crate::cluster::Topology;
@@ -64,7 +65,7 @@ impl DeclaredFiles {
                     file.update(read, &node);
                 }
             };
-            tokio::spawn(poll.boxed());
+            task::spawn(poll.boxed());
         }
     }
 }

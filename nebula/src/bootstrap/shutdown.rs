@@ -137,6 +137,7 @@ impl Node {
         let (calling_node, server) = (self.calling_node(), self.server());
         calling_node.slots.all().iter().for_each(|served| served.close());
         self.mesh().abort();
+        server.leases.abort();
 
         for service in server.services.close() {
             service.abandon();

@@ -91,6 +91,7 @@ pub use crate::call::multicast::all::All;
 pub use crate::call::multicast::builder::Multicast;
 pub use crate::call::multicast::quorum::{First, Quorum};
 pub use crate::call::multicast::rolling::{Rolling, RollingError};
+pub use crate::call::multicast::until_complete::Incomplete;
 pub use crate::call::options::target::ToNode;
 pub use crate::call::quorum::agreement::{Agreement, AgreementError, Answers};
 pub use crate::call::quorum::threshold::{

@@ -40,6 +40,7 @@ use tokio::time::Instant;
 pub(crate) use self::refresh::{ClusterObserver, run_refresh_loop};
 use self::seen::SeenNode;
 use super::callers::{CallerDirectory, caller};
+use super::departures::namesakes::Namesakes;
 use super::gauge::GaugeRegistry;
 use super::logic::conflict::{ConflictLog, conflicts};
 use super::logic::contract_conflict::ContractConflicts;
@@ -90,6 +91,7 @@ pub(crate) struct LiveCluster {
     /// The latest view that the table reflects. A node that is in this view but not in the current
     /// one has departed, and may not be in the table yet.
     pub(crate) recorded_view: ArcSwap<View>,
+    pub(super) namesakes: Namesakes,
     /// When a roster first needed the departures that other nodes know.
     departures_needed_at: OnceLock<Instant>,
     has_fetched_departures: AtomicBool,
@@ -128,6 +130,7 @@ impl LiveCluster {
             seen: Mutex::default(),
             departures: Arc::default(),
             recorded_view: ArcSwap::default(),
+            namesakes: Namesakes::default(),
             departures_needed_at: OnceLock::new(),
             has_fetched_departures: AtomicBool::new(false),
             refresh_requested: Notify::new(),

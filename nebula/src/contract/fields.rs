@@ -32,8 +32,6 @@ tags! {
     22 => LoadReport,
     23 => KeepDeadline,
     24 => InheritedDeadline,
-    26 => ProviderDigest,
-    27 => KnownProviders,
     28 => Stored,
     29 => JobAttempt,
     30 => JobDecision,
@@ -108,20 +106,6 @@ pub(crate) struct KeepDeadline;
 /// its extensions in advance.
 #[derive(Deserialize, Serialize)]
 pub(crate) struct InheritedDeadline;
-
-/// In a call to all providers of a service that resynchronizes: a digest of those that the caller
-/// knows.
-#[derive(Deserialize, Eq, PartialEq, Serialize)]
-pub(crate) struct ProviderDigest(pub(crate) u64);
-
-/// In the reply to a differing [`ProviderDigest`]: the hashed names of the providers that the target
-/// knows. The empty list stands for one that is too long.
-#[derive(Default, Deserialize, Serialize)]
-pub(crate) struct KnownProviders(pub(crate) Vec<u32>);
-
-impl KnownProviders {
-    pub(crate) const MAX: usize = 1024;
-}
 
 // Stored calls and jobs
 
@@ -292,7 +276,6 @@ pub(crate) mod tests {
             headers.set_field(&KeepDeadline),
             headers.set_field(&InheritedDeadline),
             headers.set_field(&CastTerms { timeout_ms: !0, extensions: !0, flow: !0, window: !0 }),
-            headers.set_field(&ProviderDigest(u64::MAX)),
             headers.set_field(&Stored { restarted_timeout: Some(Duration::MAX) }),
             headers.set_field(&JobAttempt { id: i64::MIN, attempt: !0, max_attempts: !0 }),
             headers.set_field(&WaitingActors(vec![u64::MAX; WaitingActors::MAX])),
@@ -322,7 +305,6 @@ pub(crate) mod tests {
             headers.set_field(&Encoding::Cbor),
             headers.set_field(&RunTime(u32::MAX)),
             headers.set_field(&LoadReport { calls: u32::MAX, is_congested: true }),
-            headers.set_field(&KnownProviders(vec![u32::MAX; KnownProviders::MAX])),
             headers.set_field(&JobDecision::Snooze(Duration::MAX)),
         ];
         assert!(!fits.contains(&false), "{fits:?}");

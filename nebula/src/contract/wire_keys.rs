@@ -27,10 +27,6 @@ pub const KEY_HEADER: &str = "nebula-key";
 /// The maximum length of an actor key, in bytes.
 pub const MAX_KEY_BYTES: usize = 256;
 
-/// The metadata key that marks a keyed service as exclusive. Callers use it when they assign actor
-/// keys to nodes.
-pub(crate) const EXCLUSIVE_METADATA: &str = "nebula-exclusive";
-
 // Shared state
 
 /// The metadata key for the run id of a node with shared state, in hexadecimal.

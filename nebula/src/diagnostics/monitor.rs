@@ -24,7 +24,7 @@ use crate::call::plan::proxy::Proxies;
 use crate::call::routing::router::Routers;
 use crate::cluster::departures::recorder::DepartureRecorder;
 use crate::cluster::live::{ClusterObserver, LiveCluster};
-use crate::cluster::logic::contact::{Contact, STALL_LIMIT};
+use crate::cluster::logic::rejoin::{RejoinDetector, STALL_LIMIT};
 use crate::cluster::{Nodes, Runtime};
 use crate::contract::info::is_internal_service;
 use crate::node::Node;
@@ -32,7 +32,6 @@ use crate::node::exclusion::Exclusion;
 use crate::node::history::NodeHistory;
 use crate::observe::WorkLog;
 use crate::observe::logic::series::WINDOW;
-use crate::serve::admission::freshness::observe;
 use crate::serve::events::{NodeEvent, ServiceEventBus};
 use crate::serve::served::ServedService;
 use crate::serve::slot::ServiceSlots;
@@ -72,7 +71,7 @@ pub(crate) struct NodeMonitor {
     departures: DepartureRecorder,
     exclusion: Exclusion,
     /// Decides when [`NodeEvent::Rejoined`] is broadcast.
-    contact: Contact,
+    rejoins: RejoinDetector,
     #[cfg(feature = "metrics")]
     metrics: Exporters,
 }
@@ -90,7 +89,7 @@ impl NodeMonitor {
             window_start: Instant::now(),
             limited_methods: BTreeSet::new(),
             exclusion: Exclusion::default(),
-            contact: Contact::new(mesh.id(), None, stall_limit, Instant::now()),
+            rejoins: RejoinDetector::new(mesh.id(), stall_limit, Instant::now()),
             #[cfg(feature = "metrics")]
             metrics: Exporters::new(mesh.name()),
         }
@@ -292,7 +291,7 @@ impl ClusterObserver for NodeMonitor {
     }
 
     fn on_refresh(&mut self, mesh: &Mesh, view: Arc<View>, nodes: Nodes) {
-        if observe(&mut self.contact, mesh, &mesh.view(), Instant::now()).is_some() {
+        if self.rejoins.observe(&mesh.view(), Instant::now()) {
             self.parts.events.broadcast(NodeEvent::Rejoined);
         }
         self.parts.proxies.iter().for_each(|proxy| proxy.refresh(mesh));

@@ -108,8 +108,7 @@ pub fn machine_with_majority(
 fn declares_majority(node: &Node, service: &str) -> bool {
     let hash = standing::service_hash(service);
     node.mesh().record(&node.id()).is_some_and(|record| {
-        record.standing(hash).is_some_and(|standing| standing.replicas > 0)
-            && record.resync_phase(hash).is_none()
+        record.standing(hash).is_some_and(|standing| standing.replicas > 0) && !record.resyncs(hash)
     })
 }
 

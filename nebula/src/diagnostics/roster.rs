@@ -4,6 +4,7 @@ use crate::call::plan::roster::settled_roster;
 use crate::cluster::Selector;
 use crate::cluster::logic::roster::MemberState;
 use crate::node::Node;
+use macula::directory::standing::service_hash;
 
 /// The members of a service, as a multicast call counts them.
 ///
@@ -54,6 +55,8 @@ pub async fn roster(node: &Node, service: &str, selector: &Selector) -> ServiceR
     let roster = settled_roster(node.calling_node(), service, selector);
     let roster = node.run_in_runtime(Box::pin(roster)).await;
     let members = roster.nodes.members.iter();
+    let view = node.mesh().view();
+    let mut records = view.nodes().iter().filter_map(|node| node.record.as_deref());
     ServiceRoster {
         service: service.to_owned(),
         members: members.map(|node| (node.name.clone(), node.state, node.replicas)).collect(),
@@ -64,6 +67,6 @@ pub async fn roster(node: &Node, service: &str, selector: &Selector) -> ServiceR
         unnamed: roster.nodes.unnamed,
         groups: roster.nodes.groups.clone(),
         absences: (!roster.absences.is_empty()).then(|| roster.absences.to_string()),
-        resyncs: roster.nodes.witnessed.is_some(),
+        resyncs: records.any(|record| record.resyncs(service_hash(service))),
     }
 }

@@ -80,7 +80,6 @@ fn listing() -> Listing {
     Listing {
         nodes: vec![leaf],
         is_truncated: true,
-        is_exclusive: false,
         reasons: [("till-8".into(), "draining".into())].into(),
         missing: ["till-9".into()].into(),
         hubs: [(HUB, "hub-1".into())].into(),

@@ -58,10 +58,6 @@ impl ProxyRoute for HubRoute {
         Some([mesh.hub().unwrap_or(last), last])
     }
 
-    fn pins_by_shard(&self) -> bool {
-        self.located.summary.is_exclusive
-    }
-
     fn fans_out(&self) -> bool {
         self.located.batches.is_some()
     }

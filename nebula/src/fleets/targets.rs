@@ -164,7 +164,7 @@ fn listed(call: &OutgoingCall, kind: FanoutKind, located: &Located) -> (Arc<[Nod
     let mut missing = BTreeSet::from_iter(absent.into_iter().map(str::to_owned));
     if !is_bounded || !missing.is_empty() || listed == 0 {
         missing.extend(summary.gaps.values().map(|gap| &gap.hub).chain(&unreached).cloned());
-        // An entry also reaches the readers of a stream, and `all_ok`.
+        // The hub's own entry says why its leaves are missing.
         if let FanoutKind::All | FanoutKind::Rolling = kind {
             nodes.extend(
                 summary

@@ -135,18 +135,6 @@ impl<'n> IntoFuture for Acquire<'n> {
     }
 }
 
-/// Requests the lock of a shard of an exclusive keyed service.
-#[cfg(feature = "actors")]
-pub(crate) fn lock_shard(node: &Node, name: String) -> Acquire<'_> {
-    Acquire::new(node, name).purpose(LockPurpose::Shard)
-}
-
-/// Whether the node has a session, which it has while it requests locks and reaches the voters.
-#[cfg(feature = "actors")]
-pub(crate) fn has_session(node: &Node) -> bool {
-    node.extensions().get::<LockManager>().is_some_and(|manager| manager.session().is_some())
-}
-
 /// Requests a lock.
 async fn request(
     mut claim: ClaimGuard,

@@ -7,16 +7,16 @@
 //! not the leader rejects requests with `NotLeading`.
 
 use std::fmt;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use macula_macros::{api, service};
 use serde::{Deserialize, Serialize};
-use tokio::time::Instant;
 
 use crate::contract::context::Context;
 use crate::contract::fields::{ForSingleton, HiddenName};
-use crate::node::support::since_epoch;
+pub use crate::lease::clock::time_of_day;
+pub use crate::lease::logic::view::MAX_RECORD_BYTES;
 
 /// The service name that each voter advertises in the directory.
 pub const SERVICE: &str = crate::contract::info::LOCK_SERVICE;
@@ -43,15 +43,6 @@ impl fmt::Debug for BeforeDrain {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("BeforeDrain")
     }
-}
-
-/// Wall-clock time since the Unix epoch. Tests in virtual time can advance it with tokio's clock.
-pub fn time_of_day() -> Duration {
-    let now = Instant::now().into_std();
-    let real = std::time::Instant::now();
-    let time = since_epoch(SystemTime::now());
-    // Outside such tests, tokio's clock equals the real clock.
-    (time + now.saturating_duration_since(real)).saturating_sub(real.saturating_duration_since(now))
 }
 
 /// A node's session, which all its locks share. The node picks a random id, so that opening a
@@ -102,6 +93,15 @@ pub struct HeldLockInfo {
     pub waiting: u64,
     /// The names of the first nodes in the queue.
     pub waiting_nodes: Vec<String>,
+}
+
+/// The record of a [lease](crate::lease), for which the voters are the arbiter.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct LeaseRecord {
+    /// `None` if the record does not exist.
+    pub value: Option<Vec<u8>>,
+    /// The highest fencing token that the voters have issued for a lock.
+    pub token: u64,
 }
 
 /// The last finished run of a periodic job.
@@ -188,8 +188,23 @@ pub trait LockVoters {
     #[api(idempotent, timeout = "2s")]
     async fn last_run(&self, name: String) -> Result<Option<JobRun>, NotLeading>;
 
+    /// Reads the record of a lease.
+    #[api(idempotent, timeout = "1s")]
+    async fn read_lease(&self, cx: &Context, name: String) -> Result<LeaseRecord, NotLeading>;
+
+    /// Replaces the record of a lease if it is still `current`, and returns whether it was. Returns
+    /// `None` if the record is too large, or if there are too many.
+    #[api(idempotent, timeout = "1s")]
+    async fn swap_lease(
+        &self,
+        cx: &Context,
+        name: String,
+        current: Option<Vec<u8>>,
+        new: Vec<u8>,
+    ) -> Result<Option<bool>, NotLeading>;
+
     /// Asks this voter to delay its shutdown, because the caller is shutting down too and still
-    /// uses locks.
+    /// uses locks or leases.
     #[api(idempotent, timeout = "500ms")]
     async fn delay_shutdown(&self);
 

@@ -36,6 +36,10 @@ use crate::node::support::{run_in_task, spawn};
 pub struct FencingToken(u64);
 
 impl FencingToken {
+    pub(crate) fn new(value: u64) -> Self {
+        Self(value)
+    }
+
     /// The token's value, which is less than 2⁶³.
     pub fn get(self) -> u64 {
         self.0

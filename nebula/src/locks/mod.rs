@@ -6,6 +6,7 @@
 // and finds the Raft leader. Singletons and `periodic` jobs build on locks.
 
 mod acquire;
+mod arbiter;
 pub(crate) mod contract;
 mod error;
 mod holder;
@@ -17,8 +18,6 @@ pub(crate) mod singleton;
 pub(crate) mod yielding;
 
 pub use acquire::Acquire;
-#[cfg(feature = "actors")]
-pub(crate) use acquire::{has_session, lock_shard};
 pub use error::{LockError, LockLost};
 pub use holder::{FencingToken, HeldLock, Leader, LeaderWatch, Lock};
 pub use periodic::RecurringJob;

@@ -1,7 +1,7 @@
 //! How locks take part in the shutdown of a node.
 //!
 //! The node's lock session stays open until the application has stopped. Meanwhile, a node with
-//! locks asks the Raft voters to delay their own shutdown. A voter that is shutting down at the
+//! locks or leases asks the Raft voters to delay their own shutdown. A voter that is shutting down at the
 //! same time keeps voting if the majority depends on it.
 
 use std::time::Duration;
@@ -52,19 +52,20 @@ async fn keep_voting(node: &Node, voter: &BeforeDrain, deadline: Instant) {
     }
 }
 
-fn has_locks(node: &Node) -> bool {
-    node.extensions().get::<LockManager>().is_some_and(|manager| manager.has_claims())
+fn needs_voters(node: &Node) -> bool {
+    node.leases().uses_voters()
+        || node.extensions().get::<LockManager>().is_some_and(|manager| manager.has_claims())
 }
 
-/// Periodically asks each voter to delay its shutdown while this node holds or requests a lock,
-/// until the application has stopped.
+/// Periodically asks each voter to delay its shutdown while this node holds or requests a lock
+/// or a lease, until the application has stopped.
 async fn ask_voters_to_stay(node: Node) {
     let node = &node;
     let client = &LockVotersClient::new(node);
     let requests = node.cluster().instances(SERVICE).into_iter().map(|voter| async move {
         loop {
             sleep(DELAY_REQUEST_INTERVAL).await;
-            if has_locks(node) {
+            if needs_voters(node) {
                 let delayed = client.delay_shutdown().to(voter.node).no_wait().await;
                 delayed.discard("the voter has stopped, or gets the next request");
             }

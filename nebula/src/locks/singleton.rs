@@ -21,10 +21,12 @@ use nebula_util::discard::Discard as _;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
+use super::arbiter::VoterStore;
 use super::session::LockPurpose;
 use super::yielding::YieldBackoff;
 use super::{Acquire, Lock, LockError, shutdown};
 use crate::contract::error::Error;
+use crate::lease::arbiter::Store;
 use crate::node::Node;
 use crate::node::feature::{Feature, PrepareElection, Stage, Stopping};
 use crate::node::support::spawn;
@@ -45,6 +47,10 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 pub(crate) struct Singletons;
 
 impl Feature for Singletons {
+    fn arbiter(&self, node: &Node) -> Option<Arc<dyn Store>> {
+        Some(Arc::new(VoterStore::new(node)))
+    }
+
     fn election(&self) -> Option<PrepareElection> {
         Some(|service| {
             let (election, service) = Election::prepare(service);

@@ -3,10 +3,9 @@
 //! Rule: a [suspended](is_suspended) service keeps a lock only until another node waits for it.
 //! It then finishes its running calls, and releases the lock.
 //!
-//! Yielding helps only if the waiting node is ready. A node requests a shard of an exclusive keyed
-//! service only while it is ready, so a shard is yielded immediately. A singleton's standby has not
-//! started its plugins, and may be just as unready. So a singleton is yielded after a delay, with
-//! exponential backoff while no candidate is ready.
+//! Yielding helps only if the waiting node is ready. A singleton's standby has not started its
+//! plugins, and may be just as unready. So the lock is yielded after a delay, with exponential
+//! backoff while no candidate is ready.
 
 use std::time::Duration;
 

@@ -7,6 +7,7 @@
 use std::any::Any;
 use std::collections::BTreeSet;
 use std::future::ready;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -17,6 +18,7 @@ use tokio::time::Instant;
 
 use crate::call::plan::proxy::Proxy;
 use crate::contract::error::Error;
+use crate::lease::arbiter::Store;
 use crate::node::Node;
 use crate::node::report::{NodeReport, ObjectsReport, TimedEvent, WantedEvents};
 use crate::serve::instance::{Service, ServiceHandle};
@@ -80,6 +82,11 @@ pub(crate) type BeginElection = Box<dyn FnOnce(&Node, &ServiceHandle) + Send>;
 pub(crate) trait Feature: Any + Send + Sync {
     /// Called once the services of the node's builder have started.
     fn start(&self, _: &Node) {}
+
+    /// The Raft voters as the arbiter of leases, if this feature can reach them.
+    fn arbiter(&self, _: &Node) -> Option<Arc<dyn Store>> {
+        None
+    }
 
     /// The function that sets up singleton services, if this feature elects their leaders.
     fn election(&self) -> Option<PrepareElection> {

@@ -35,6 +35,7 @@ use crate::call::plan::calling_node::{CallingNode, in_runtime};
 use crate::cluster::Nodes;
 use crate::cluster::live::LiveCluster;
 use crate::contract::info::by_name::ContractRegistry;
+use crate::lease::registry::Leases;
 use crate::node::history::NodeHistory;
 use crate::observe::WorkLog;
 use crate::serve::events::Events;
@@ -207,6 +208,10 @@ impl Node {
 
     pub(crate) fn live(&self) -> &LiveCluster {
         &self.shared.live
+    }
+
+    pub(crate) fn leases(&self) -> &Arc<Leases> {
+        &self.shared.server.leases
     }
 
     /// The services on this node.

@@ -26,6 +26,7 @@ use super::logic::lru::LruSizeLimits;
 use crate::contract::context::header_reads::HeaderReads;
 use crate::contract::context::trace::otel;
 use crate::contract::error::{Error, Result};
+use crate::serve::instance::resync::{Clear, ClearedByResync};
 use crate::serve::plugin::{Around, Host, Inbound, Plugin, Refusal, Updated};
 use crate::serve::settings::{Invalid, Schema};
 use crate::serve::supervisor::children::Children;
@@ -248,6 +249,12 @@ impl Cache {
     }
 }
 
+impl Clear for ReplyCacheInner {
+    fn clear(self: Arc<Self>) {
+        Cache(self).clear();
+    }
+}
+
 #[macula_macros::plugin]
 impl Plugin for Cache {
     fn name(&self) -> Cow<'static, str> {
@@ -267,6 +274,11 @@ impl Plugin for Cache {
         }
         if let Some(node) = host.node() {
             self.0.inherited_headers.get_or_init(|| node.calling_node().inherited_headers.clone());
+        }
+        if let Some(extensions) = host.extensions() {
+            extensions
+                .get_or_insert_with(ClearedByResync::default)
+                .add(Arc::<ReplyCacheInner>::downgrade(&self.0));
         }
         self.updated(host).await?;
         Ok(Children::new())

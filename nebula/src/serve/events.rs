@@ -48,14 +48,14 @@ pub enum NodeEvent {
         /// The node's name, unless it was lost before it announced one.
         name: Option<String>,
     },
-    /// This node may have missed a call to all nodes: it has stalled for 2 to 3 s, or is back in
-    /// contact with peers that may have stopped counting it. Flush the state that such calls
-    /// maintain, and do the same after [`Missed`](Self::Missed). One outage may yield several events.
+    /// This node may have missed a call to all nodes: it has stalled for 2 to 3 s, has learned that a
+    /// peer had declared it lost, or has a peer again after it had lost all. Flush the state that such
+    /// calls maintain, and do the same after [`Missed`](Self::Missed). One outage may yield several
+    /// events, on both sides of a partition.
     ///
-    /// The node does not wait for the receiver, so the old state stays visible until then. The state
-    /// of a service has no such gap with [`Plugin::resync`](crate::plugin::Plugin::resync).
-    ///
-    /// A partition yields no event if all nodes of its other side have since restarted with new keys.
+    /// The event comes only after the outage, so the old state stays visible until then. A
+    /// [coherent cache](crate::guide::caches) and [`Plugin::resync`](crate::plugin::Plugin::resync)
+    /// have no such gap.
     Rejoined,
 }
 

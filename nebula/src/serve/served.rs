@@ -9,12 +9,11 @@ pub(crate) mod streams;
 
 use std::any::TypeId;
 use std::fmt;
-use std::sync::atomic::{AtomicBool, AtomicU8};
+use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use crate::serve::supervisor::lifecycle::managed::log_panic;
-use macula::directory::standing::ResyncPhase;
 use macula::rpc::admission::Gate;
 use nebula_util::sync::Mutex;
 use tokio::sync::Notify;
@@ -65,8 +64,8 @@ pub(crate) struct ServiceCore {
     /// Set while a drain or a stop waits for the queued casts.
     finishes_casts: AtomicBool,
     streams: Mutex<OpenStreams>,
-    /// The phase to announce in the node's record. `None` unless a plugin has a `resync` hook.
-    resync_phase: Mutex<Option<ResyncPhase>>,
+    /// Whether a plugin has a `resync` hook.
+    resyncs: AtomicBool,
     /// Notified when `closed` or `is_withdrawn` is written.
     closing: Notify,
     /// The strong reference to the implementation, until the service ends.
@@ -273,13 +272,9 @@ impl ServedService {
 }
 
 impl ServiceCore {
-    pub(crate) fn resync_phase(&self) -> Option<ResyncPhase> {
-        *self.resync_phase.lock()
-    }
-
-    /// Returns the previous phase.
-    pub(super) fn replace_resync_phase(&self, phase: Option<ResyncPhase>) -> Option<ResyncPhase> {
-        std::mem::replace(&mut *self.resync_phase.lock(), phase)
+    #[inline]
+    pub(crate) fn resyncs(&self) -> bool {
+        self.resyncs.load(Ordering::SeqCst)
     }
 
     fn new(service: Arc<dyn Dispatch>) -> Self {
@@ -302,7 +297,7 @@ impl ServiceCore {
             awaits_readiness: AtomicBool::new(false),
             finishes_casts: AtomicBool::new(false),
             streams: Mutex::default(),
-            resync_phase: Mutex::default(),
+            resyncs: AtomicBool::new(false),
             closing: Notify::new(),
             owner,
             version: OnceLock::new(),

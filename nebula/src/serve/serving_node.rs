@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use macula::Mesh;
 use nebula_util::sync::Mutex;
+use nebula_util::task::Process;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -19,6 +20,7 @@ use crate::cluster::callers::CallerDirectory;
 use crate::cluster::live::LiveCluster;
 use crate::contract::info::by_name::ContractRegistry;
 use crate::contract::payload::dropped_fields::DroppedFieldLog;
+use crate::lease::registry::Leases;
 use crate::observe::WorkLog;
 use crate::serve::events::ServiceEventBus;
 
@@ -27,6 +29,7 @@ use crate::serve::events::ServiceEventBus;
 pub(crate) struct ServingNode {
     pub(crate) mesh: Mesh,
     pub(crate) live: Arc<LiveCluster>,
+    pub(crate) leases: Arc<Leases>,
     /// The slots in which calls look up the services.
     pub(crate) slots: Arc<ServiceSlots>,
     /// The contracts of services and clients.
@@ -51,6 +54,7 @@ pub(crate) struct ServingNode {
     pub(crate) replicas: ReplicaCount,
     /// The node itself, for plugins that need it.
     pub(crate) node: OnceLock<Weak<dyn Any + Send + Sync>>,
+    pub(crate) process: Process,
 }
 
 impl ServingNode {

@@ -13,6 +13,7 @@ use futures_util::future::BoxFuture;
 use macula::{Faults, MemoryNetwork};
 use nebula_util::cancel::SpawnOnDrop;
 use nebula_util::sync::Mutex;
+use nebula_util::task::Process;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -20,6 +21,7 @@ use super::links::{LinkSelection, Links};
 use super::node::{SimulatedMachine, TestNode, TestNodeBuilder};
 use super::settle::{self, RunningNodes};
 use crate::contract::error::{Error, Result};
+use crate::lease::arbiter::memory::SimulatedStore;
 use crate::node::Node;
 
 /// The minimum duration of the check for a paused clock.
@@ -118,6 +120,16 @@ impl Cluster {
         self.shared.notify_fault();
     }
 
+    /// Like [`partition`](Self::partition), but as a firewall that answers with "port unreachable".
+    /// Busy nodes then take each other for exited within about a second, whatever their
+    /// [`acceptable_pause`](crate::Limits::acceptable_pause).
+    pub fn reject(&self, one: &[&TestNode], other: &[&TestNode]) {
+        for one in one.iter().map(|node| self.addr(node)) {
+            other.iter().for_each(|other| self.network().reject(one, self.addr(other)));
+        }
+        self.shared.notify_fault();
+    }
+
     /// Blocks all packets from one node to the other, until [`heal`](Self::heal). The opposite
     /// direction stays open, but a connection needs both.
     pub fn cut(&self, from: &TestNode, to: &TestNode) {
@@ -125,9 +137,17 @@ impl Cluster {
         self.shared.notify_fault();
     }
 
-    /// Removes every [`partition`](Self::partition) and [`cut`](Self::cut). Other faults stay;
-    /// [`repair`](Self::repair) removes those too.
+    /// Cuts a node off from the cluster's [arbiter](crate::guide::leases), until
+    /// [`heal`](Self::heal). No other fault affects the arbiter, so both sides of a partition reach it.
+    pub fn cut_arbiter(&self, node: &TestNode) {
+        self.network().shared::<SimulatedStore>().cut_off.lock().insert(self.addr(node));
+    }
+
+    /// Removes every [`partition`](Self::partition), [`reject`](Self::reject), [`cut`](Self::cut) and
+    /// [`cut_arbiter`](Self::cut_arbiter). Other faults stay; [`repair`](Self::repair) removes those
+    /// too.
     pub fn heal(&self) {
+        self.network().shared::<SimulatedStore>().cut_off.lock().clear();
         self.network().heal();
         self.shared.notify_fault();
     }
@@ -135,10 +155,13 @@ impl Cluster {
     /// Removes every fault: partitions, cuts, pauses, clock skew, and all faults of
     /// [`link`](Self::link) and similar methods. Killed nodes are not restarted.
     pub fn repair(&self) {
-        self.network().heal();
+        self.heal();
         self.network().faults(|_| Faults::none());
         let mut machines = self.shared.machines.lock();
-        machines.iter_mut().for_each(|machine| machine.clock_offset_ms = 0);
+        for machine in machines.iter_mut() {
+            machine.clock_offset_ms = 0;
+            machine.set_frozen(false);
+        }
         let addrs: Vec<_> = machines.iter().map(|machine| machine.addr).collect();
         drop(machines);
         addrs.into_iter().for_each(|addr| self.network().resume(addr));
@@ -173,17 +196,19 @@ impl Cluster {
         Links::new(self.network(), LinkSelection::All)
     }
 
-    /// Silences a node, until [`resume`](Self::resume) or [`repair`](Self::repair): packets from it
-    /// are lost, and packets to it are queued. To others this looks like a stopped process; the
-    /// node itself continues to run (see [the module](super)).
+    /// Freezes a node like SIGSTOP, until [`resume`](Self::resume) or [`repair`](Self::repair). Its
+    /// handlers and timers do not run, and packets to it are queued. The test's own tasks continue
+    /// (see [the module](super)).
     pub fn pause(&self, node: &TestNode) {
+        self.machine(node, |machine| machine.set_frozen(true));
         self.network().pause(self.addr(node));
         self.shared.notify_fault();
     }
 
-    /// Ends a [`pause`](Self::pause) and delivers the queued packets.
+    /// Ends a [`pause`](Self::pause). The overdue timers fire, and the queued packets arrive.
     pub fn resume(&self, node: &TestNode) {
         self.network().resume(self.addr(node));
+        self.machine(node, |machine| machine.set_frozen(false));
         self.shared.notify_fault();
     }
 
@@ -209,6 +234,7 @@ impl Cluster {
             // Disconnect before the crash, so that no connection is closed gracefully.
             self.network().unplug(self.addr(node));
             running.crash();
+            self.machine(node, |machine| machine.set_frozen(false));
         }
         self.shared.notify();
     }
@@ -290,7 +316,7 @@ impl Cluster {
         self.machine(node, |machine| machine.running().is_some())
     }
 
-    /// Waits until the views of all running nodes have converged: each node's members are exactly
+    /// Waits until the views of all running nodes, except paused ones, have converged: each node's members are exactly
     /// the nodes that it can reach, directly or through others, it has their latest records, and
     /// [`Node::nodes`] contains them. A link that is cut in one direction counts as cut. Each
     /// [leaf](crate::guide::fleets) that can reach a hub with capacity must be attached to one.
@@ -343,7 +369,9 @@ impl SimulatedCluster {
         self: &Arc<Self>,
         machine_index: usize,
     ) -> BoxFuture<'_, Result<TestNode>> {
-        Box::pin(async move {
+        let process = Process::simulated();
+        self.machine(machine_index, |machine| machine.process = process.clone());
+        Box::pin(process.own(async move {
             let builder = {
                 let mut machines = self.machines.lock();
                 let is_member = |node: &Node| !node.live().is_proxied();
@@ -370,7 +398,7 @@ impl SimulatedCluster {
             self.machine(machine_index, |machine| machine.node = Some(node.clone()));
             self.notify();
             Ok(TestNode { node, machine_index, shared: self.clone() })
-        })
+        }))
     }
 
     pub(super) fn panic_on_start_error(&self, machine_index: usize, error: &Error) -> ! {
@@ -378,13 +406,16 @@ impl SimulatedCluster {
         panic!("cannot start node `{name}`: {error:#}")
     }
 
-    /// The running nodes, and which of them can reach each other.
+    /// The running nodes that are not paused, and which of them can reach each other.
     fn observe(&self) -> RunningNodes {
         let machines = self.machines.lock();
         let nodes =
             |machine: &SimulatedMachine| Some((machine.addr, Node::clone(machine.running()?)));
-        let (proxied, members): (Vec<_>, Vec<_>) =
-            machines.iter().filter_map(nodes).partition(|(_, node)| node.live().is_proxied());
+        let (proxied, members): (Vec<_>, Vec<_>) = machines
+            .iter()
+            .filter(|machine| !machine.is_frozen)
+            .filter_map(nodes)
+            .partition(|(_, node)| node.live().is_proxied());
         let (addrs, nodes): (Vec<_>, Vec<_>) = members.into_iter().unzip();
         let open = |from, to| self.network.is_open(from, to) && self.network.is_open(to, from);
         let reachability = |from| addrs.iter().map(|to| open(from, *to)).collect();

@@ -48,12 +48,9 @@
 //! not identical.
 //!
 //! # Differences from a real cluster
-//! - **A pause only affects the network.** [`Cluster::pause`] drops the packets of a node and
-//!   queues packets to it, which is how a stopped process looks to others. The node itself
-//!   continues: its timers and handlers run, and all other nodes appear unresponsive to it.
-//!   (Stopped processes are tested with SIGSTOP.)
-//! - **A crash only stops tasks of the library**: connections, and handlers at their next await.
-//!   Tasks that a handler has spawned itself belong to the test, and continue.
+//! - **A pause or a crash stops only the tasks of the library**, which include its handlers, hooks
+//!   and actors. Tasks that your code has spawned itself belong to the test, and continue. So do
+//!   the local calls that they make on a paused node.
 //! - **Clock skew only has an effect at startup.** Calls carry the remaining time, never wall-clock
 //!   time. A node reads the wall clock once, for its incarnation; [`Cluster::clock_ahead`] and
 //!   [`Cluster::clock_behind`] change that number. Clock drift is not supported, since there is one

@@ -9,6 +9,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use macula::MemoryNetwork;
 use macula::identity::SecretKey;
+use nebula_util::task::Process;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
@@ -239,6 +240,9 @@ pub(super) struct SimulatedMachine {
     pub(super) node: Option<Node>,
     /// The node during its graceful shutdown, in which it can still be killed.
     pub(super) draining: Option<Node>,
+    /// The tasks of the latest start.
+    pub(super) process: Process,
+    pub(super) is_frozen: bool,
     /// The settings and services reused on every start.
     pub(super) base_builder: NodeBuilder,
     pub(super) services: Vec<ServiceFactory>,
@@ -254,6 +258,11 @@ pub(super) struct SimulatedMachine {
 }
 
 impl SimulatedMachine {
+    pub(super) fn set_frozen(&mut self, is_frozen: bool) {
+        self.is_frozen = is_frozen;
+        if is_frozen { self.process.freeze() } else { self.process.thaw() }
+    }
+
     /// Creates a machine with no running node. `machine_id` is unique in the cluster.
     pub(super) fn new(seed: u64, machine_id: u16, name: String) -> Self {
         let mut bytes = [0; 32];
@@ -271,6 +280,8 @@ impl SimulatedMachine {
             addr,
             node: None,
             draining: None,
+            process: Process::default(),
+            is_frozen: false,
             base_builder,
             services,
             start_hooks: Vec::new(),

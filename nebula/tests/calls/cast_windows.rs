@@ -78,7 +78,7 @@ impl Site {
         }
         let web = cluster.node("web").start().await;
         cluster.settle().await;
-        assert!(VisitsClient::new(&web).record().all().await.unwrap().all_ok());
+        assert!(VisitsClient::new(&web).record().all().await.unwrap().is_complete());
         for ((_, store), work_ms) in servers.iter().zip(work_ms) {
             store.work_ms.store(*work_ms, SeqCst);
             store.started.store(0, SeqCst);

@@ -225,7 +225,7 @@ async fn slow_dial_is_raced_and_the_request_is_sent_once() {
 fn resumed_caller_serves_its_backlog() {
     run(1, async |mut cluster| {
         let site = Site::start(&mut cluster, &["eu"; 3]).await;
-        assert!(site.shop.report(0).all().await.unwrap().all_ok());
+        assert!(site.shop.report(0).all().await.unwrap().is_complete());
         // The clock jumps past the connections' idle timeout, and the backlog runs before any timer.
         advance(ms(120_000)).now_or_never();
         let (orders, reports) = tokio::join!(

@@ -272,7 +272,7 @@ async fn fan_out_waits_until_all_nodes_are_known() {
     let worker = Worker { name: "late", ..Worker::default() };
     let late = builder.serve(worker).start().await.unwrap();
     let all = WorkClient::new(&late).name().all().await.unwrap();
-    assert_eq!((all.len(), all.all_ok()), (3, true));
+    assert_eq!((all.len(), all.is_complete()), (3, true));
 }
 
 /// QUO-05: the configured nodes are unknown.
@@ -394,7 +394,7 @@ async fn local_call_passes_arguments_without_encoding_them() {
     assert_eq!(work.take(awkward()).on(tag("work")).await.unwrap(), UNWRITABLE);
     assert_eq!(work.take(awkward()).to(a.id()).await.unwrap(), UNWRITABLE);
     let all = work.take(awkward()).on(nebula::nodes::node("a")).all().await.unwrap();
-    assert!(all.all_ok());
+    assert!(all.is_complete());
     // If other nodes are targets too, the value is encoded for them only.
     let all = work.take(awkward()).all().await.unwrap();
     assert_eq!(all.get("a").unwrap().result, Ok(UNWRITABLE));

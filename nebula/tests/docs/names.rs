@@ -161,8 +161,13 @@ fn guide_has_the_names_of_the_metrics() {
 fn pages_and_alerts_name_only_metrics_that_exist() {
     let (metrics, crates) =
         (metrics(), ["nebula_federation", "nebula_gateway", "nebula_jobs", "nebula_voter"]);
-    let relations =
-        ["nebula_jobs_format", "nebula_jobs_id_seq", "nebula_jobs_paused", "nebula_jobs_unique"];
+    let relations = [
+        "nebula_jobs_format",
+        "nebula_jobs_id_seq",
+        "nebula_jobs_paused",
+        "nebula_jobs_unique",
+        "nebula_leases",
+    ];
     let mut pages = files("docs", ".md");
     // The protocol names the SQL functions of the job queue.
     pages.retain(|page| page != "docs/internals/protocol.md");

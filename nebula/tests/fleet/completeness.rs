@@ -72,7 +72,7 @@ async fn call_of_a_leaf_is_incomplete_while_its_hub_fetches_the_topology() {
     sleep(10 * SECOND).await;
     for missing in ["(unknown replica 1)", "db-2"] {
         let replies = sales.caller().on(sel!(&db)).all().await.unwrap();
-        assert!(replies.all_ok() && replies.missing() == [missing], "{replies:?}");
+        assert!(replies.failures().count() == 1 && replies.missing() == [missing], "{replies:?}");
     }
 }
 
@@ -231,7 +231,7 @@ async fn call_among_names_misses_a_second_device_with_one_of_them() {
     sleep(60 * SECOND).await;
     let replies = till.name().among(["twin"]).all().await.unwrap();
     assert_eq!(replies.missing(), ["twin (a second node with its name)"]);
-    assert!(replies.all_ok() && !replies.is_complete());
+    assert!(replies.failures().count() == 1 && !replies.is_complete());
     till.name().among(["twin"]).quorum(majority()).await.unwrap();
     assert!(till.name().among(["till-0"]).all().await.unwrap().is_complete());
 }

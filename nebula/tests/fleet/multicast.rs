@@ -59,14 +59,13 @@ async fn leaf_with_a_paused_service_is_missing() {
     let paused = fleet.cluster.node("till@b").serve(Device::default()).start().await;
     paused.service("Till").unwrap().pause("maintenance").await.unwrap();
     sleep(SECOND).await;
-    for replies in [
-        till.name().all().await.unwrap(),
-        till.name().all().rolling(1).await.unwrap(),
-        till.name().on(sel!(@till)).all().await.unwrap(),
-    ] {
+    for replies in
+        [till.name().all().await.unwrap(), till.name().on(sel!(@till)).all().await.unwrap()]
+    {
         assert_eq!(replies.missing(), ["till@b"]);
         assert!(!replies.is_complete());
     }
+    till.name().all().rolling(1).await.unwrap_err();
     let leaves = web.cluster().leaves(node("till@b")).await.unwrap();
     assert!(leaves.attached[0].services.is_empty());
 }
@@ -129,13 +128,13 @@ async fn result_is_incomplete_for_as_long_as_a_lost_hub_hides_leaves() {
         for _ in 0..35 {
             for client in [&till, &TillClient::new(&tool)] {
                 let replies = client.name().all().await.unwrap();
-                assert!(replies.ok().count() == 6 || !replies.all_ok(), "{replies:?}");
+                assert!(replies.ok().count() == 6 || !replies.is_complete(), "{replies:?}");
             }
             sleep(2 * SECOND).await;
         }
         let replies = till.name().all().await.unwrap();
         // A hub that stays lost may only be partitioned, together with some leaves.
-        assert_eq!((replies.len(), replies.all_ok(), replies.is_complete()), (6, true, restarts));
+        assert_eq!((replies.ok().count(), replies.is_complete()), (6, restarts));
     }
 }
 

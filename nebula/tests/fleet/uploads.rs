@@ -61,8 +61,8 @@ async fn each_leaf_gets_the_whole_stream_in_its_batch() {
     assert_eq!(began.elapsed().as_secs(), 16);
 
     let named = rolling_upload(2, || firmware.patch(image()).among(["offline", "c"]));
-    let replies = named.max_failures(1).await.unwrap();
-    assert_eq!((replies.ok().count(), replies.missing()), (1, &["offline".to_owned()][..]));
+    let Err(RollingError::NoTarget(why)) = named.max_failures(1).await else { panic!() };
+    assert!(why.to_string().contains("members are missing: offline"), "{why}");
 }
 
 #[tokio::test(start_paused = true)]

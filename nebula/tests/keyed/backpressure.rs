@@ -140,7 +140,7 @@ fn method_of_a_waiting_cast_has_its_own_timeout_and_extensions() {
         let entries = log.entries().await.unwrap();
         assert_eq!(entries.len(), 4);
         for Entry { timeout, extensions, .. } in entries {
-            assert!((ms(4600)..=5 * SECOND).contains(&timeout), "{timeout:?}");
+            assert!((ms(14_600)..=15 * SECOND).contains(&timeout), "{timeout:?}");
             assert_eq!(extensions, 2);
         }
     });

@@ -41,17 +41,20 @@ fn calls_run_sequentially_per_key_and_concurrently_across_keys() {
 }
 
 #[test]
-fn activation_sends_no_claim_when_membership_is_stable() {
+fn activation_sends_no_message_when_membership_is_stable() {
     run(2, async |mut cluster, database| {
         let (nodes, shop) = start(&mut cluster, &database, &["a", "b", "c"]).await;
         let questions = || -> u64 {
             let calls = nodes.iter().flat_map(|node| node.mesh().served_calls());
-            calls.filter(|it| it.service == "nebula.keys.Counter").map(|it| it.counts.ended).sum()
+            calls
+                .filter(|it| it.service == "nebula.keys.Counter" && it.method == "message")
+                .map(|it| it.counts.ended)
+                .sum()
         };
         for key in 0..100 {
             CounterClient::new(&shop).key(key).get().await.unwrap();
         }
-        assert_eq!(questions(), 6, "each node queries each peer once");
+        assert_eq!(questions(), 0);
     });
 }
 
@@ -178,7 +181,7 @@ fn call_that_waits_for_a_busy_actor_is_told_so() {
         for caller in [&shop, &nodes[0]] {
             let ada = CounterClient::new(caller).key("ada");
             ada.add(8000).timeout(10 * SECOND).cast().await.unwrap();
-            let error = ada.note().await.unwrap_err().to_string();
+            let error = ada.note().timeout(5 * SECOND).await.unwrap_err().to_string();
             assert!(error.contains("waiting for its actor"), "{error}");
             sleep(5 * SECOND).await;
         }
@@ -223,18 +226,21 @@ fn stream_keeps_exclusive_access_while_it_sends_items() {
 }
 
 #[test]
-fn node_keeps_its_actors_after_a_malformed_claim() {
+fn node_keeps_its_actors_after_a_malformed_message() {
     run(15, async |mut cluster, database| {
         let (nodes, shop) = start(&mut cluster, &database, &["a"]).await;
         let ada = CounterClient::new(&shop).key("ada");
         ada.note().await.unwrap();
         let record = shop.mesh().record(&nodes[0].id()).unwrap();
         let hidden = record.services.iter().find(|it| it.name == "nebula.keys.Counter").unwrap();
-        let exclusive = b"\x01\0\x03ada\0\0\0".to_vec();
-        for body in [vec![], vec![0, 9], vec![0, 1, 0xff, 0xff, 0x7f], vec![0; 80_000], exclusive] {
+        let bodies = [vec![], vec![0, 9], vec![0, 1, 0xff, 0xff, 0x7f], vec![0; 80_000]];
+        let methods = [&hidden.methods[0], &hidden.methods[2]];
+        for (method, body) in
+            methods.into_iter().flat_map(|it| bodies.clone().map(|body| (it, body)))
+        {
             let request = Request {
-                method: hidden.methods[0].id,
-                key: hidden.methods[0].key,
+                method: method.id,
+                key: method.key,
                 body: body.into(),
                 headers: Default::default(),
                 term: DeadlineBudget::fixed(Instant::now() + SECOND),
@@ -322,12 +328,10 @@ impl UnkeyedCounter for Plain {
 fn service_does_not_start_with_invalid_settings() {
     run(13, async |mut cluster, database| {
         let (_nodes, shop) = start(&mut cluster, &database, &["a"]).await;
-        let not_keyed = shop.serve(Service::new(Plain).exclusive()).await.unwrap_err();
-        assert_matches!(not_keyed, ServiceError::NotKeyed("exclusive"), "{not_keyed}");
-        let mixed = shop.serve(database.service().exclusive()).await.unwrap_err();
-        assert!(mixed.to_string().contains("stop the service on all nodes first"), "{mixed}");
+        let not_keyed = shop.serve(Service::new(Plain).mailbox(1)).await.unwrap_err();
+        assert_matches!(not_keyed, ServiceError::NotKeyed("mailbox"), "{not_keyed}");
         let long = shop.serve(database.service().name("n".repeat(117))).await.unwrap_err();
-        assert!(long.to_string().contains("at most 116 bytes"), "{long}");
+        assert!(long.to_string().contains("1 to 116 bytes"), "{long}");
     });
 }
 

@@ -1,10 +1,12 @@
-//! Keyed services, on an in-memory network in virtual time. Services with `.exclusive()` need Raft
-//! voters, and are tested in `nebula-voter`.
+//! Keyed services, on an in-memory network in virtual time. `nebula-voter` tests them with Raft
+//! voters as the arbiter.
 
 mod activation;
 mod backpressure;
 mod calls;
 mod deactivation;
+mod drain;
+mod failover;
 mod fixture;
 mod lifecycle;
 mod order;

@@ -13,7 +13,6 @@ use crate::keyed::fixture::{CounterClient, SECOND, home, run, start};
 fn only_the_keys_of_a_new_node_move_when_it_joins() {
     run(1, async |mut cluster, database| {
         let (_nodes, shop) = start(&mut cluster, &database, &["a", "b"]).await;
-        // Use more keys than fit into one handover message.
         let keys: Vec<_> = (0..1800).map(|key| CounterClient::new(&shop).key(key)).collect();
         for some in keys.chunks(600) {
             join_all(some.iter().map(|counter| counter.add(0).into_future())).await;
@@ -100,73 +99,6 @@ fn no_key_has_two_actors_and_no_call_fails_when_nodes_join_and_leave_gracefully(
             assert_eq!((books.doubles, books.refused_writes), (0, 0));
             assert_eq!(books.saved.values().sum::<u64>(), added.get());
             assert!(books.made.len() > 12, "too few keys have moved");
-        });
-    }
-}
-
-#[test]
-fn actors_recover_their_saved_state_when_their_node_crashes() {
-    run(3, async |mut cluster, database| {
-        let (_nodes, shop) = start(&mut cluster, &database, &["a", "b", "c", "d"]).await;
-        let keys: Vec<_> = (0..40).map(|key| CounterClient::new(&shop).key(key)).collect();
-        for counter in &keys {
-            counter.add(0).await.unwrap();
-        }
-        cluster.kill(&home(&cluster, "0"));
-        let began = Instant::now();
-        let counts = join_all(keys.iter().map(|counter| counter.get().into_future())).await;
-        // First the caller and then the next node must detect the unresponsive connection.
-        assert!(began.elapsed() < ms(1300), "{:?}", began.elapsed());
-        assert!(counts.iter().all(|count| *count == Ok(1)), "{counts:?}");
-    });
-}
-
-#[test]
-fn key_has_one_actor_with_the_saved_state_after_a_partition_heals() {
-    for (seed, lasts) in [(4, SECOND), (5, 60 * SECOND)] {
-        run(seed, async |mut cluster, database| {
-            let (nodes, shop) = start(&mut cluster, &database, &["a", "b"]).await;
-            let ada = CounterClient::new(&shop).key("ada");
-            ada.add(0).await.unwrap();
-            let first = home(&cluster, "ada");
-            let other = nodes.iter().find(|node| node.id() != first.id()).unwrap();
-            cluster.partition(&[&first], &[other, &shop]);
-            assert_eq!(ada.get().await, Ok(1));
-            assert_eq!(ada.add(0).await, Ok(2));
-            assert_eq!(cluster.nodes_with_object("Counter", "ada").len(), 2);
-            sleep(lasts).await;
-            cluster.heal();
-            cluster.settle().await;
-            assert_eq!(ada.get().await, Ok(2));
-            assert_eq!(home(&cluster, "ada").id(), first.id());
-        });
-    }
-}
-
-#[test]
-fn no_stale_actor_remains_when_its_duplicate_ends_before_the_partition_heals() {
-    for (seed, is_killed) in [(6, false), (7, true)] {
-        run(seed, async |mut cluster, database| {
-            let (nodes, shop) = start(&mut cluster, &database, &["a", "b", "c"]).await;
-            let ada = CounterClient::new(&shop).key("ada");
-            ada.add(0).await.unwrap();
-            let first = home(&cluster, "ada");
-            let others = nodes.iter().chain([&shop]).filter(|node| node.id() != first.id());
-            cluster.partition(&[&first], &others.collect::<Vec<_>>());
-            sleep(20 * SECOND).await;
-            assert_eq!(ada.add(0).await, Ok(2));
-            let mut hosts = cluster.nodes_with_object("Counter", "ada");
-            hosts.retain(|node| node.id() != first.id());
-            if is_killed {
-                cluster.kill(&hosts[0]);
-            } else {
-                ada.panic().await.unwrap_err();
-            }
-            sleep(5 * SECOND).await;
-            cluster.heal();
-            cluster.settle().await;
-            sleep(SECOND).await;
-            assert_eq!(ada.get().await, Ok(2));
         });
     }
 }

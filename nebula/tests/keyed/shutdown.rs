@@ -97,7 +97,9 @@ async fn start(
         Ok(())
     });
     // The services of `on_start` must survive a restart.
-    let node = cluster.restart(&node.start().await).await;
+    let node = node.start().await;
+    cluster.shutdown(&node).await.unwrap();
+    let node = cluster.restart(&node).await;
     cluster.settle().await;
     (node, saved)
 }

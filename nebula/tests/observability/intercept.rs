@@ -244,7 +244,7 @@ async fn interceptors_see_reply_headers_only_of_calls_to_one_node() {
         assert_eq!((raw.headers.get("left"), raw.headers.len()), (Some("5"), 1));
         node.call_raw("Shop", "sell", json!([REJECTED])).await.unwrap_err();
         assert_eq!(notes.take(), ["raw ok 5", "raw error 13"]);
-        assert!(shop.sell(6).all().await.unwrap().all_ok());
+        assert!(shop.sell(6).all().await.unwrap().is_complete());
         shop.sell(7).cast().await.unwrap();
         let mut told = Vec::new();
         until("the cast has finished", || {

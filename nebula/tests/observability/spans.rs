@@ -283,8 +283,8 @@ async fn span_of_a_multicast_has_its_missing_members_and_its_reason() {
     assert_call(partial, "2 of 3 nodes replied");
     client.seen().all().stream().count().await;
     assert_call(partial, "2 of 3 nodes replied");
-    assert!(!client.seen().all().rolling(1).await.unwrap().is_complete());
-    assert_call(partial, "2 of 3 nodes replied");
+    client.seen().all().rolling(1).await.unwrap_err();
+    assert_call(["failed", "", "db-3"], "members are missing");
 
     client.seen().quorum(majority()).await.unwrap();
     assert_call(["ok", "db-1 db-2", "db-3"], "");

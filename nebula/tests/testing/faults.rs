@@ -31,15 +31,15 @@ async fn both_sides_of_a_partition_work_and_merge_after_it() {
         assert_eq!(known(node), members);
     }
     let (left, right) = (NotesClient::new(&a), NotesClient::new(&d));
-    assert_eq!(left.echo(1).all().await.unwrap().len(), 2);
-    assert_eq!(right.echo(1).all().await.unwrap().len(), 1);
+    assert_eq!(left.echo(1).all().await.unwrap().ok().count(), 2);
+    assert_eq!(right.echo(1).all().await.unwrap().ok().count(), 1);
     cluster.heal();
     cluster.settle().await;
     for node in [&a, &b, &c, &d] {
         assert_eq!(known(node), ["a", "b", "c", "d"]);
     }
     let all = right.echo(1).all().await.unwrap();
-    assert_eq!((all.len(), all.all_ok()), (3, true));
+    assert_eq!((all.len(), all.is_complete()), (3, true));
 }
 
 /// The partition lasts until the node is suspected, and ends before it is declared dead.
@@ -121,8 +121,8 @@ async fn paused_node_is_avoided_and_returns() {
     assert_matches!(alone, CallError::Deadline(_) | CallError::Disconnected(_), "{alone:#}");
     cluster.settle().await;
     assert_eq!(known(&d), ["b", "c", "d"]);
-    // The paused node still runs, and sees the other nodes become unresponsive.
-    assert_eq!(known(&a), ["a"]);
+    // Its timers stand still, so the paused node notices nothing.
+    assert_eq!(known(&a), ["a", "b", "c", "d"]);
     cluster.resume(&a);
     cluster.settle().await;
     assert_eq!(known(&a), ["a", "b", "c", "d"]);
@@ -159,6 +159,6 @@ async fn repair_removes_all_faults() {
     cluster.settle().await;
     let begun = Instant::now();
     let all = NotesClient::new(&d).echo(1).all().await.unwrap();
-    assert_eq!((all.len(), all.all_ok()), (3, true));
+    assert_eq!((all.len(), all.is_complete()), (3, true));
     assert!(begun.elapsed() < ms(50));
 }

@@ -14,6 +14,7 @@ pub mod opaque;
 pub mod panics;
 pub mod probing;
 pub mod sync;
+pub mod task;
 pub mod text;
 pub mod token_bucket;
 pub mod utc;

@@ -75,7 +75,7 @@ class Traffic:
 
     def _write(self, pod: PodWorker, flag: str, value: int) -> None:
         began = time.monotonic()
-        status, _ = http_request(pod.address, 8080, f"/flags/{flag}", 10, str(value), "PUT")
+        status, _ = http_request(pod.address, 8080, f"/flags/{flag}", 35, str(value), "PUT")
         if status == 204:
             self._complete[flag] = (value, began)
         with self._lock:

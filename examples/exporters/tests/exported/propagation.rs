@@ -139,7 +139,7 @@ pub(crate) async fn check(
 
     in_trace(run("remote")).await.unwrap();
     in_trace(ProbeClient::new(&db_1).run("local".into())).await.unwrap();
-    assert!(in_trace(run("all").all()).await.unwrap().all_ok());
+    assert!(in_trace(run("all").all()).await.unwrap().is_complete());
     in_trace(run("cast").cast()).await.unwrap();
     in_trace(run("500")).await.unwrap_err();
     in_trace(run("404")).await.unwrap_err();

@@ -138,11 +138,11 @@ pub(crate) enum CliCommand {
     /// table then groups the nodes with equal results, and JSON output has one line per node.
     ///
     /// A call to many nodes exits with 0 if every node succeeded, or as many as `--first` or
-    /// `--quorum` requires. It exits with 6 if some nodes succeeded, but too few.
+    /// `--quorum` requires. It exits with 6 if some nodes succeeded, but too few. With `--all`, a
+    /// missing node has failed, and `--batch` does not start without it.
     ///
-    /// While a hub does not answer, and for 45 s after its loss, `--all`, `--batch` and `--dry-run`
-    /// for leaves exit with 6, unless all named leaves were found. Afterwards, only `--require-all`
-    /// fails because of that hub.
+    /// While a hub does not answer, and for 45 s after its loss, `--all` and `--dry-run` for leaves
+    /// exit with 6 and `--batch` does not start, unless all named leaves were found.
     Call(CallCommand),
     /// List event types, or follow the events of one type
     Events {

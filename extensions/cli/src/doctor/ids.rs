@@ -181,6 +181,7 @@ finding_ids! {
     }
     "failures" {
         ServiceFailed = "service-failed": "A service has failed on a node",
+        NoLease = "no-lease": "A node cannot get the lease of its actors, its cache or its `resync` service",
         ReadinessOverdue = "readiness-overdue": "A readiness check has not answered for 5 s",
     }
     "actors" {
@@ -306,7 +307,7 @@ mod tests {
             hub-missing hub-full hub-nearly-full single-hub no-spare-hub leaf-rejected \
             history-not-replicated \
             duplicate-leaf-name work-stopped work-failing work-stuck work-behind work-slower \
-            events-lost work-quiet work-surge error-surge lock-contended \
+            no-lease events-lost work-quiet work-surge error-surge lock-contended \
             jobs-without-runner jobs-migrating policy-differs policy-audit-only \
             policy-not-in-cli policy-denied policy-would-deny \
             too-many-replicas replica-counts-differ colocated-majority no-majority \

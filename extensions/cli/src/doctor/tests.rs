@@ -94,6 +94,8 @@ fn warning_is_a_problem_while_ongoing_and_then_expires() {
         ("sync_overdue", (60, 1), Some("! storage: …has not synced…`synced()` fails")),
         ("sync_overdue", (60, 20), None),
         ("events_lost", (200, 200), Some("! work: a lost events of X: why…not sent again")),
+        ("no_lease", (20, 1), Some("✗ failures: a cannot get the lease `X`: why…arbiter")),
+        ("resynchronized", (1, 1), None),
         ("readiness_overdue", (20, 1), Some("! failures: the readiness check of…`ready` hook")),
         ("dropped_field", (80_000, 80_000), Some("! contracts: `X` may have lost data…alias")),
         ("storage", (1, 1), Some("✗ storage")),

@@ -137,6 +137,7 @@ fn is_ongoing(kind: IncidentKind) -> bool {
     matches!(
         kind,
         NoRelay
+            | NoLease
             | CertificateExpiring
             | CertificateFlawed
             | PolicyFlawed
@@ -299,6 +300,10 @@ impl IncidentRow {
             IncidentKind::ServiceFailed => format!("`{subject}` has failed on {nodes}: {detail}"),
             IncidentKind::ReadinessOverdue => {
                 format!("the readiness check of `{subject}` is overdue on {nodes}: {detail}")
+            }
+            IncidentKind::NoLease => format!("{nodes} cannot get the lease `{subject}`: {detail}"),
+            IncidentKind::Resynchronized => {
+                format!("`{subject}` resynchronized on {nodes}{times}: {detail}")
             }
             IncidentKind::VoterStopped => format!("{nodes} has stopped voting: {detail}"),
             IncidentKind::VoterWaits => format!("{nodes} grants no locks: {detail}"),

@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use nebula::Node;
 use nebula::extend::NodeExt as _;
+use nebula::extend::postgres::Transport;
 use tokio_postgres::Socket;
 use tokio_postgres::tls::{MakeTlsConnect, TlsConnect};
 
@@ -19,7 +20,7 @@ use crate::policy::settings::Settings;
 use crate::queue::writer::Writer;
 use crate::queue::{Queue, report};
 use crate::store::Store;
-use crate::store::postgres::connection::{Database, Transport};
+use crate::store::postgres::connection::Database;
 use crate::store::postgres::{PasswordSource, PostgresStore};
 
 /// Maximum length of a queue name in bytes, the same as for a database name.

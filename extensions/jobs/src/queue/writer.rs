@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
+use nebula::extend::NodeExt as _;
 use nebula::extend::util::backoff::Backoff;
 use nebula::extend::util::{Discard as _, Mutex};
 use nebula::{Node, event};
@@ -121,7 +122,7 @@ impl Writer {
                 worker.publish(&publisher, &queue)
             );
         };
-        let _task = AbortOnDropHandle::new(node.runtime().spawn(run.boxed()));
+        let _task = AbortOnDropHandle::new(node.runtime().spawn(node.process().own(run).boxed()));
         Self { queues, polled_keys: PolledKeys::default(), shared, _task }
     }
 

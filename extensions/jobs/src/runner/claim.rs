@@ -8,6 +8,7 @@ use nebula::Node;
 use nebula::extend::NodeExt as _;
 use nebula::extend::jobs::{ConcurrencyLimits, spare_concurrency};
 use nebula::extend::util::Discard as _;
+use nebula::extend::util::task;
 use nebula::trust::access::Permission;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -195,7 +196,7 @@ impl Claimer {
                 let sent = result_sender.send(attempt.run(&runner).await);
                 sent.discard("the runner was aborted, and reports its leases when it is dropped");
             };
-            self.attempts.spawn(run.boxed());
+            self.attempts.spawn(task::inherit(run).boxed());
         }
         Ok(counts)
     }

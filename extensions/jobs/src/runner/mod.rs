@@ -22,6 +22,7 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use nebula::extend::NodeExt as _;
 use nebula::extend::util::Mutex;
+use nebula::extend::util::task;
 use nebula::plugin::{Host, Plugin};
 use nebula::pubsub::KeyedEvent;
 use nebula::{Children, Restart, plugin};
@@ -123,7 +124,7 @@ async fn run(queue: Arc<Queue>, stop: CancellationToken) {
     };
 
     let renewer_runner = Arc::clone(&runner);
-    let renewer = tokio::spawn(
+    let renewer = task::spawn(
         async move { renewer_runner.leases.renew_periodically(&renewer_runner.queue).await }
             .boxed(),
     );

@@ -5,6 +5,7 @@ use std::io::{self, ErrorKind};
 use std::sync::Arc;
 use std::time::Duration;
 
+use nebula::extend::util::task;
 use nebula::extend::util::{Discard as _, Mutex};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::spawn_blocking;
@@ -63,7 +64,7 @@ impl JournalWriter {
             return writer;
         }
 
-        tokio::spawn(async move {
+        task::spawn(async move {
             while let Some(first) = queue.writes.recv().await {
                 // Unlike a dedicated thread, `spawn_blocking` keeps the virtual clock from
                 // auto-advancing.

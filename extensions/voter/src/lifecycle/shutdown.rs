@@ -57,11 +57,13 @@ impl VoterEngine {
         }
     }
 
-    /// Whether any lock is held, and a node has recently asked this voter to wait. The start of the
+    /// Whether any lock or lease may be held, and a node has recently asked this voter to wait. The start of the
     /// local shutdown counts as such a request, so that other nodes have time to send theirs.
     fn may_have_stopping_holders(&self) -> bool {
-        let (held_locks, _) = self.state.borrow().table.counts();
-        held_locks > 0 && self.delay_requested_at.lock().elapsed() < REQUEST_TIMEOUT
+        let table = &self.state.borrow().table;
+        let (held_locks, _) = table.counts();
+        (held_locks > 0 || table.has_leases())
+            && self.delay_requested_at.lock().elapsed() < REQUEST_TIMEOUT
     }
 
     async fn others_have_quorum(&self) -> bool {

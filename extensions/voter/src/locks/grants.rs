@@ -1,4 +1,4 @@
-//! Puts the locks of singletons and exclusive actors under the `serve` grant of their service.
+//! Puts the locks of singletons under the `serve` grant of their service.
 //!
 //! A node without the grant cannot acquire such a lock. If it keeps one, because its own policy is
 //! missing or outdated, its session is no longer renewed, so the lock moves when the lease has
@@ -52,10 +52,4 @@ impl ServiceLocks {
         let denied_for = self.denied_holders.get(&session).map(|since| now.saturating_sub(*since));
         denied_for.is_some_and(|time| (RELEASE_GRACE_PERIOD..RETENTION).contains(&time))
     }
-}
-
-/// The service, if the lock is named like a shard of exclusive actors.
-pub(crate) fn service_of_shard(lock: &str) -> Option<&str> {
-    let (service, shard) = lock.rsplit_once('/')?;
-    shard.parse::<u16>().is_ok().then_some(service)
 }

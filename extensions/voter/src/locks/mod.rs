@@ -8,8 +8,8 @@ use std::time::Duration;
 use nebula::Context;
 use nebula::extend::NodeExt as _;
 use nebula::extend::locks::{
-    Claim, ClaimState, HeldLockInfo, JobRun, LockHolder, LockVoters, MAX_COUNT, MAX_WAIT,
-    NotLeading, SessionId, hidden_name, is_for_singleton, time_of_day,
+    Claim, ClaimState, HeldLockInfo, JobRun, LeaseRecord, LockHolder, LockVoters, MAX_COUNT,
+    MAX_RECORD_BYTES, MAX_WAIT, NotLeading, SessionId, hidden_name, is_for_singleton, time_of_day,
 };
 use nebula::extend::util::Mutex;
 use nebula::trust::access::Permission;
@@ -17,13 +17,15 @@ use rand::seq::IteratorRandom as _;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::engine::VoterEngine;
-use crate::locks::grants::{ServiceLocks, service_of_shard};
+use crate::locks::grants::ServiceLocks;
 use crate::state_machine::runs::KeptRun;
 use crate::state_machine::table::{Command, LockTable, Outcome};
 use crate::state_machine::waiters::AwaitedChange;
 
 /// Maximum length of a node name, in bytes.
 const MAX_NODE_NAME_BYTES: usize = 255;
+/// Maximum length of the name of a lease with its realm, in bytes.
+const MAX_LEASE_NAME_BYTES: usize = 255;
 /// Maximum number of free locks per response. They are sampled at random, so that nodes try
 /// different locks.
 const MAX_FREE_LOCKS: usize = 64;
@@ -42,21 +44,22 @@ impl LockService {
         Self { engine, service_locks: Mutex::default(), started: Instant::now() }
     }
 
-    /// Checks that the caller may serve the service whose singleton or actors the lock guards.
+    /// Checks that the caller may serve the singleton that the lock guards, if it guards one.
     fn authorize(&self, cx: &Context, lock: &str) -> Result<(), NotLeading> {
-        let Some(caller) = cx.caller() else { return Ok(()) };
-        let access = self.engine.node.access();
         let is_singleton = is_for_singleton(cx)
             || self.service_locks.lock().is_singleton(lock, self.started.elapsed());
+        if is_singleton { self.require(cx, Permission::Serve(lock)) } else { Ok(()) }
+    }
 
-        // The grant comes first, because `guards_actors` searches the directory.
-        let lacks_grant = |service| !access.is_granted(caller.id, Permission::Serve(service));
-        let service = match service_of_shard(lock) {
-            _ if is_singleton => lock,
-            Some(service) if lacks_grant(service) && access.guards_actors(service) => service,
-            _ => return Ok(()),
-        };
-        access.authorize(caller.id, Permission::Serve(service)).map_err(|denial| NotLeading {
+    /// Checks that the caller may serve what a lease such as `shop/nebula.keys.Cart` is for.
+    fn authorize_lease(&self, cx: &Context, lease: &str) -> Result<(), NotLeading> {
+        let (_realm, service) = lease.split_once('/').unwrap_or(("", lease));
+        self.require(cx, Permission::to_serve(service, |_| None).unwrap_or(Permission::Vote))
+    }
+
+    fn require(&self, cx: &Context, permission: Permission<'_>) -> Result<(), NotLeading> {
+        let Some(caller) = cx.caller() else { return Ok(()) };
+        self.engine.node.access().authorize(caller.id, permission).map_err(|denial| NotLeading {
             leader: None,
             reason: denial.to_string(),
             is_denied: true,
@@ -196,6 +199,32 @@ impl LockVoters for LockService {
             wall_clock_ms(),
             self.engine.id,
         )))
+    }
+
+    async fn read_lease(&self, cx: &Context, name: String) -> Result<LeaseRecord, NotLeading> {
+        self.authorize_lease(cx, &name)?;
+        self.engine.read(|table| table.lease(&name)).await
+    }
+
+    async fn swap_lease(
+        &self,
+        cx: &Context,
+        name: String,
+        current: Option<Vec<u8>>,
+        new: Vec<u8>,
+    ) -> Result<Option<bool>, NotLeading> {
+        self.authorize_lease(cx, &name)?;
+        if name.len() > MAX_LEASE_NAME_BYTES || new.len() > MAX_RECORD_BYTES {
+            return Ok(None);
+        }
+
+        // A swap that must fail needs no log entry. Its caller reads the record again.
+        self.engine.leader()?;
+        if self.engine.state.borrow().table.lease(&name).value != current {
+            return Ok(Some(false));
+        }
+        let outcome = self.engine.apply(Command::SwapLease { name, current, new }).await?;
+        Ok((outcome != Outcome::Full).then_some(outcome == Outcome::Done))
     }
 
     async fn delay_shutdown(&self) {

@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use nebula::extend::util::task;
 use openraft::{AsyncRuntime, OptionalSend};
 use openraft_rt_tokio::TokioRuntime;
 use tracing::instrument::WithSubscriber as _;
@@ -33,7 +34,7 @@ impl AsyncRuntime for QuietRuntime {
         T: Future + OptionalSend + 'static,
         T::Output: OptionalSend + 'static,
     {
-        TokioRuntime::spawn(future.with_subscriber(NoSubscriber::new()))
+        TokioRuntime::spawn(task::inherit(future.with_subscriber(NoSubscriber::new())))
     }
 
     fn sleep(duration: Duration) -> Self::Sleep {

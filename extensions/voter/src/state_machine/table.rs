@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use nebula::extend::locks::{
-    Claim, HeldLockInfo, LockHolder, MAX_COUNT, MAX_NAME_BYTES, MAX_WAITING, SessionId,
+    Claim, HeldLockInfo, LeaseRecord, LockHolder, MAX_COUNT, MAX_NAME_BYTES, MAX_WAITING, SessionId,
 };
 use serde::{Deserialize, Deserializer, Serialize};
 
@@ -91,6 +91,15 @@ pub(crate) enum Command {
         /// The run.
         run: KeptRun,
     },
+    /// Replaces the record of a lease, if it is still `current`.
+    SwapLease {
+        /// The name of the lease.
+        name: String,
+        /// `None` if the record must not exist.
+        current: Option<Vec<u8>>,
+        /// The new record, which the voters do not interpret.
+        new: Vec<u8>,
+    },
 }
 
 /// The result of a [`Command`].
@@ -102,7 +111,7 @@ pub(crate) enum Outcome {
     Held(u64),
     /// The claim is queued for the lock.
     Waiting,
-    /// Another claim holds the lock.
+    /// Another claim holds the lock, or the record of a lease has changed.
     Taken,
     /// The session is not open.
     NoSession,
@@ -157,6 +166,9 @@ pub(crate) struct LockTable {
     /// The ids of the voters expelled in a recovery.
     #[serde(deserialize_with = "default_if_missing")]
     expelled: Vec<u64>,
+    /// The records of leases, by name.
+    #[serde(deserialize_with = "default_if_missing")]
+    leases: BTreeMap<String, Vec<u8>>,
 }
 
 /// Deserializes a field that a stored snapshot may lack. Such fields must come last.
@@ -198,6 +210,9 @@ impl LockTable {
             Command::Expire { .. } => {}
             Command::KeepRun { claim, name, run } => {
                 return self.record_run(*claim, name, *run);
+            }
+            Command::SwapLease { name, current, new } => {
+                return self.swap_lease(name, current.as_ref(), new);
             }
             Command::RaiseToken { above } => {
                 self.token = self.token.max(*above);
@@ -244,6 +259,25 @@ impl LockTable {
             }
         }
         self.runs.insert(name.to_owned(), run);
+        Outcome::Done
+    }
+
+    pub(crate) fn lease(&self, name: &str) -> LeaseRecord {
+        LeaseRecord { value: self.leases.get(name).cloned(), token: self.token }
+    }
+
+    pub(crate) fn has_leases(&self) -> bool {
+        !self.leases.is_empty()
+    }
+
+    fn swap_lease(&mut self, name: &str, current: Option<&Vec<u8>>, new: &[u8]) -> Outcome {
+        if self.leases.get(name) != current {
+            return Outcome::Taken;
+        }
+        if current.is_none() && self.leases.len() >= MAX_COUNT {
+            return Outcome::Full;
+        }
+        self.leases.insert(name.to_owned(), new.to_vec());
         Outcome::Done
     }
 

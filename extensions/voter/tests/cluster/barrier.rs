@@ -451,7 +451,7 @@ fn actor_acknowledges_no_write_that_it_cannot_save() {
 
 /// The run outlasts the shutdown, and no service has a stop hook.
 #[test]
-fn exclusive_actor_saves_each_acknowledged_write_when_the_voters_stop_too() {
+fn actor_saves_each_acknowledged_write_when_the_voters_stop_too() {
     struct CountingCart(Log, usize);
 
     impl Cart for CountingCart {
@@ -471,7 +471,7 @@ fn exclusive_actor_saves_each_acknowledged_write_when_the_voters_stop_too() {
                 let log = log.clone();
                 let load =
                     move |_: String| ready(nebula::Result::<_>::Ok(CountingCart(log.clone(), 0)));
-                node.serve(Service::keyed(load).exclusive()).await.unwrap();
+                node.serve(Service::keyed(load)).await.unwrap();
             }
             cluster.settle().await;
 

@@ -32,7 +32,7 @@ pub(crate) async fn start_group(
 ) -> Vec<(TestNode, RunningVoter)> {
     let mut voters = Vec::new();
     for name in names {
-        let node = cluster.node(*name).start().await;
+        let node = cluster.node(*name).with(|node| node.arbiter("voters")).start().await;
         let voter = data.map_or_else(Voter::in_memory, |data| Voter::new(data.join(name)));
         let voter = voter.among(names.iter().copied()).start_on(&node).await.unwrap();
         voters.push((node, voter));

@@ -3,7 +3,7 @@ use std::assert_matches;
 use proptest::prelude::*;
 
 use super::*;
-use crate::directory::standing::{Advertising, ResyncPhase, Standing};
+use crate::directory::standing::{Advertising, Standing};
 use crate::identity::SecretKey;
 
 const REALM: [u8; 8] = *b"realm-01";
@@ -35,7 +35,7 @@ fn record() -> NodeRecord {
             policy: "f00d".into(),
             standings: Standings {
                 services: vec![standing(1)],
-                phases: vec![(1, ResyncPhase::Loading)],
+                resyncing: vec![1],
                 group: Some("eu".into()),
             },
             is_searching: true,

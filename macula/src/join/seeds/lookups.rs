@@ -15,6 +15,7 @@ use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Shared};
 use nebula_util::discard::Discard as _;
 use nebula_util::sync::Mutex;
+use nebula_util::task;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::Instant;
 
@@ -96,7 +97,7 @@ impl<T: Clone + Send + Sync + 'static> HostLookups<T> {
         };
         let permits = Arc::clone(&self.permits);
         // A runtime that shuts down drops the task immediately, so no lock may be held here.
-        tokio::spawn(
+        task::spawn(
             async move {
                 let mut running = running;
                 let Ok(_permit) = permits.acquire_owned().await else { return };

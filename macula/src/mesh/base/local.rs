@@ -36,6 +36,7 @@ pub(crate) struct LocalNode {
     pub(crate) name: String,
     pub(crate) kind: NodeKind,
     pub(crate) is_hub: bool,
+    pub(crate) is_confined: bool,
     /// The node connects only to its neighbours: see [`crate::Settings::partial_mesh`].
     pub(crate) is_partial: bool,
     pub(crate) realm_tag: [u8; 8],

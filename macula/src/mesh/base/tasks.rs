@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use nebula_util::task::Process;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -17,6 +18,7 @@ pub(crate) const LAST_PACKETS_TIMEOUT: Duration = Duration::from_millis(100);
 pub(crate) struct Tasks {
     /// `None` if the I/O runs on the caller's runtime.
     io: Option<IoThread>,
+    process: Process,
     stop: CancellationToken,
     tracker: TaskTracker,
     started_at: Instant,
@@ -26,6 +28,7 @@ impl Tasks {
     pub(crate) fn new(io: Option<IoThread>) -> Self {
         Self {
             io,
+            process: Process::current(),
             stop: CancellationToken::new(),
             tracker: TaskTracker::new(),
             started_at: Instant::now(),
@@ -52,8 +55,8 @@ impl Tasks {
                 () = task => {}
                 () = end => {}
             }
-        }
-        .boxed();
+        };
+        let task = self.process.own(task).boxed();
         match &self.io {
             Some(thread) => drop(self.tracker.spawn_on(task, thread.handle())),
             None => drop(self.tracker.spawn(task)),

@@ -69,7 +69,7 @@ impl ConnectionSupervisor {
         dialled: bool,
     ) -> (Arc<PeerLink>, LaneStream) {
         let (link, stream) =
-            PeerLink::new(connection, admitted, dialled, self.local.endpoint.is_udp);
+            PeerLink::new(connection, admitted, dialled, Some(&self.local.endpoint.prober));
         if let Some(socket) = &self.local.endpoint.relays
             && !link.is_relayed
         {

@@ -56,19 +56,6 @@ impl Mesh {
         denials.map(|(_, denial)| denial.clone()).collect()
     }
 
-    /// Whether this node has a policy, and any node offers a keyed service with this name, even
-    /// without the grant.
-    pub fn guards_actors(&self, service: &str) -> bool {
-        if self.0.core.local.trust.policy.load().access.is_none() {
-            return false;
-        }
-        let claims = format!("nebula.keys.{service}");
-        let view = self.view();
-        let mut offered =
-            view.nodes().iter().flat_map(|node| &node.record).flat_map(|record| &record.services);
-        offered.any(|offer| offer.name == claims) || !self.ignored_providers(&claims).is_empty()
-    }
-
     /// Returns what a caller of the method needs, or `None` if any member may call it.
     pub fn permission_to_call<'a>(
         &self,

@@ -201,9 +201,9 @@ impl Channel {
     /// Advances the port probes by one tick: reads the result of the last probe, and sends the next
     /// if one is due. Returns whether the peer's process has exited.
     fn probe_port(&self, signals: LivenessSignals, round_trip: Duration) -> bool {
-        if !self.link.accepts_port_probes() || self.has_attached_leaf() {
+        let Some(prober) = self.link.prober().filter(|_| !self.has_attached_leaf()) else {
             return false;
-        }
+        };
 
         let mut port = self.peer_health.port.lock();
         let mut refused = port.probe.as_ref().is_some_and(PortProbe::is_refused);
@@ -216,7 +216,7 @@ impl Channel {
             match port.probe.as_ref().filter(|probe| probe.is_local()) {
                 Some(probe) => refused = probe.is_refused_again(),
                 // If no probe can be sent, rely on unresponsiveness alone.
-                None => port.probe = PortProbe::send(self.link.remote_addr()).ok(),
+                None => port.probe = prober.send(self.link.remote_addr()),
             }
 
             // A local port answers immediately, whereas a remote refusal needs time to arrive.

@@ -109,7 +109,7 @@ impl Peer {
         let incoming = self.endpoint.accept().await.unwrap();
         let connection = self.endpoint.admit(incoming).unwrap().await.unwrap();
         let admitted = admission::listen(&connection, &self.trust, &self.introduction()).await;
-        let (link, stream) = PeerLink::new(connection, admitted.unwrap(), false, false);
+        let (link, stream) = PeerLink::new(connection, admitted.unwrap(), false, None);
         Channel::start(link, stream, self.server.clone(), Box::new(CallsOnly))
     }
 
@@ -117,7 +117,7 @@ impl Peer {
         let connecting = self.endpoint.connect(peer.me.addr, Some(peer.me.id)).unwrap();
         let connection = connecting.await.unwrap();
         let admitted = admission::dial(&connection, &self.trust, &self.introduction()).await;
-        let (link, stream) = PeerLink::new(connection, admitted.unwrap(), true, false);
+        let (link, stream) = PeerLink::new(connection, admitted.unwrap(), true, None);
         Channel::start(link, stream, self.server.clone(), Box::new(CallsOnly))
     }
 }

@@ -10,7 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::directory::standing::{Advertising, ResyncPhase, Standing, Standings, service_hash};
+use crate::directory::standing::{Advertising, Standing, Standings, service_hash};
 use crate::directory::{MAX_RECORD_BYTES, NodeRecord, ServiceRecord};
 use crate::error::ServeError;
 use crate::rpc::{Method, Service};
@@ -26,7 +26,7 @@ pub(crate) struct ServiceTable {
     /// For each wire id, the service and the index of the method in it.
     methods: BTreeMap<u64, (Arc<Service>, usize)>,
     standings: Vec<Standing>,
-    phases: Vec<(u64, ResyncPhase)>,
+    resyncing: Vec<u64>,
 }
 
 impl ServiceTable {
@@ -73,11 +73,10 @@ impl ServiceTable {
         }
 
         let standings = self.standings_of(services);
-        let phases = Vec::from_iter(services.iter().filter_map(|service| {
-            Some((service_hash(&service.name), service.handler.resync_phase()?))
-        }));
+        let resyncing = services.iter().filter(|service| service.handler.resyncs());
+        let resyncing = resyncing.map(|service| service_hash(&service.name)).collect();
         let services = services.to_vec();
-        Ok(Self { version: self.version + 1, services, sizes, methods, standings, phases })
+        Ok(Self { version: self.version + 1, services, sizes, methods, standings, resyncing })
     }
 
     /// The standings of `services`.
@@ -111,7 +110,7 @@ impl ServiceTable {
         let group = self.services.iter().find_map(|service| service.handler.replica_group());
         Standings {
             services: declared.copied().collect(),
-            phases: self.phases.clone(),
+            resyncing: self.resyncing.clone(),
             group: group.map(str::to_owned),
         }
     }
@@ -197,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn standby_that_resynchronizes_has_a_phase_but_no_standing() {
+    fn standby_that_resynchronizes_says_so_but_has_no_standing() {
         struct Standby;
 
         impl Handler for Standby {
@@ -205,15 +204,15 @@ mod tests {
                 Box::pin(std::future::pending())
             }
 
-            fn resync_phase(&self) -> Option<ResyncPhase> {
-                Some(ResyncPhase::Idle)
+            fn resyncs(&self) -> bool {
+                true
             }
         }
 
         let standby = Service::new("a", [], Arc::new(Standby)).advertised(false);
-        let phases = vec![(service_hash("a"), ResyncPhase::Idle)];
+        let resyncing = vec![service_hash("a")];
         let table = ServiceTable::new(&[standby.into()]).unwrap();
-        assert_eq!(table.standings(), Standings { phases, ..Standings::default() });
+        assert_eq!(table.standings(), Standings { resyncing, ..Standings::default() });
     }
 
     #[test]

@@ -18,16 +18,38 @@ const REFUSAL_GRACE_PERIOD: Duration = Duration::from_millis(500);
 /// A probe datagram that tests whether a UDP port is closed.
 #[derive(Debug)]
 pub(crate) struct PortProbe {
-    socket: UdpSocket,
+    /// `None` on an in-memory network.
+    socket: Option<UdpSocket>,
     is_local: bool,
+    /// The outcome on an in-memory network.
+    is_rejected: bool,
+}
+
+/// The network on which a node sends its probes.
+#[derive(Clone, Debug)]
+pub(crate) enum PortProber {
+    Udp,
+    /// With the node's own address.
+    #[cfg(feature = "testing")]
+    Memory(crate::MemoryNetwork, SocketAddr),
+}
+
+impl PortProber {
+    /// Sends a probe, unless the OS is out of sockets or has no route to the address.
+    pub(crate) fn send(&self, addr: SocketAddr) -> Option<PortProbe> {
+        match self {
+            Self::Udp => PortProbe::send(addr).ok(),
+            #[cfg(feature = "testing")]
+            Self::Memory(network, from) => {
+                let is_rejected = network.is_rejecting(*from, addr);
+                Some(PortProbe { socket: None, is_local: false, is_rejected })
+            }
+        }
+    }
 }
 
 impl PortProbe {
-    /// Sends a probe.
-    ///
-    /// # Errors
-    /// Fails if the OS is out of sockets or has no route to the address.
-    pub(crate) fn send(addr: SocketAddr) -> io::Result<Self> {
+    fn send(addr: SocketAddr) -> io::Result<Self> {
         let addr = SocketAddr::new(addr.ip().to_canonical(), addr.port());
         let unspecified: IpAddr = match addr {
             SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
@@ -40,7 +62,7 @@ impl PortProbe {
         socket.send(&PROBE)?;
         // A machine that sends to one of its own addresses uses that address as the source.
         let is_local = addr.ip().is_loopback() || socket.local_addr()?.ip() == addr.ip();
-        Ok(Self { socket, is_local })
+        Ok(Self { socket: Some(socket), is_local, is_rejected: false })
     }
 
     /// Whether the port is on this machine, so that refusals are immediate and cross no network.
@@ -51,18 +73,20 @@ impl PortProbe {
     /// Whether the OS has reported the port as closed. The error is reported only once, so call
     /// this only once.
     pub(crate) fn is_refused(&self) -> bool {
-        self.socket.recv(&mut [0]).is_err_and(|error| is_refusal(&error))
+        let Some(socket) = &self.socket else { return self.is_rejected };
+        socket.recv(&mut [0]).is_err_and(|error| is_refusal(&error))
     }
 
     /// Sends another datagram from the same socket, and returns whether a probe has been refused.
     pub(crate) fn is_refused_again(&self) -> bool {
-        self.socket.send(&PROBE).is_err_and(|error| is_refusal(&error))
+        let Some(socket) = &self.socket else { return self.is_rejected };
+        socket.send(&PROBE).is_err_and(|error| is_refusal(&error))
     }
 
     /// Resolves when the port refuses a probe. Never resolves if the port is open or no error is
     /// reported.
     pub(crate) async fn until_refused(addr: SocketAddr) {
-        if let Ok(Self { socket, is_local }) = Self::send(addr)
+        if let Ok(Self { socket: Some(socket), is_local, .. }) = Self::send(addr)
             && let Ok(socket) = tokio::net::UdpSocket::from_std(socket)
             && socket.recv(&mut [0]).await.is_err_and(|error| is_refusal(&error))
         {

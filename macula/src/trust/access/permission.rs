@@ -53,9 +53,7 @@ impl<'a> Permission<'a> {
     /// `metadata` looks up a key in the service's metadata.
     pub fn to_serve(service: &'a str, metadata: impl Fn(&str) -> Option<&'a str>) -> Option<Self> {
         match ServiceKind::new(service, metadata) {
-            ServiceKind::Application(name) | ServiceKind::ActorClaims(name) => {
-                Some(Self::Serve(name))
-            }
+            ServiceKind::Application(name) | ServiceKind::Lease(name) => Some(Self::Serve(name)),
             ServiceKind::EventReceiver(event) => Some(Self::Subscribe(event)),
             ServiceKind::EventLog(event) => Some(Self::Publish(event)),
             ServiceKind::Raft | ServiceKind::Locks => Some(Self::Vote),
@@ -82,7 +80,7 @@ impl<'a> Permission<'a> {
 
         match ServiceKind::new(service, metadata) {
             ServiceKind::Application(name) => Some(Self::Call(name, method)),
-            ServiceKind::ActorClaims(name) => Some(Self::Serve(name)),
+            ServiceKind::Lease(name) => Some(Self::Serve(name)),
             ServiceKind::EventReceiver(event) => Some(Self::Publish(event)),
             ServiceKind::EventLog(event) => Some(Self::Subscribe(event)),
             ServiceKind::Bridge => Some(Self::Bridge),
@@ -130,9 +128,9 @@ pub(super) fn is_open_event(event: &str) -> bool {
 enum ServiceKind<'a> {
     /// An application's service. An unknown built-in service counts as one, and so needs a grant.
     Application(&'a str),
-    /// The service through which the providers of this keyed service claim actors from each other.
+    /// The service through which the holders of the lease of this service or cache reach each other.
     /// Its callers are providers too, so they also need `Serve`.
-    ActorClaims(&'a str),
+    Lease(&'a str),
     /// A subscription, a worker of a queue group, or the feed of a gateway.
     EventReceiver(&'a str),
     /// The events that a bridge exports to other clusters. Here the publisher serves, and the
@@ -158,7 +156,7 @@ impl<'a> ServiceKind<'a> {
         let built_in = service.strip_prefix("nebula.").unwrap_or_default();
         match built_in.split_once('.').unwrap_or((built_in, "")) {
             ("bridged", name) => Self::Application(name),
-            ("keys", name) => Self::ActorClaims(before_at_sign(name)),
+            ("keys" | "resync" | "cache", name) => Self::Lease(before_at_sign(name)),
             ("feed", _) => Self::EventReceiver(metadata(FEED_EVENT_METADATA).unwrap_or_default()),
             ("events", event) => Self::EventLog(event),
             ("votes", "") => Self::Raft,

@@ -1,15 +1,14 @@
 //! Why actors are deactivated, and the queue in which they wait for `on_leave`.
 
 use super::mailbox::Waiter;
-use super::peers::Member;
 use super::table::Table;
 
 /// The reason for an actor's deactivation, passed to `on_leave`.
 ///
 /// The hook runs for up to 5 s, after the actor's last call and before the key's next activation.
 /// It is skipped after a crash, an interrupted `&mut self` method or timer,
-/// [`Key::discard`](crate::keyed::Key::discard), or the loss of the lock in
-/// [exclusive mode](nebula::Service::exclusive).
+/// [`Key::discard`](crate::keyed::Key::discard), or a lapse of the node's
+/// [lease](crate::guide::leases).
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum LeaveReason {
@@ -18,7 +17,7 @@ pub enum LeaveReason {
     /// The node has [too many actors](nebula::Service::max_objects), and evicted the one that was
     /// idle longest.
     Crowded,
-    /// The key moves to another node, or another node also had an actor for this key.
+    /// The key moves to another node.
     Moved,
     /// The service no longer accepts calls on this node.
     Stopped,
@@ -32,7 +31,7 @@ impl LeaveReason {
     }
 }
 
-impl<N: Member, O, W: Waiter> Table<N, O, W> {
+impl<O, W: Waiter> Table<O, W> {
     /// Deactivates an actor after its current call.
     pub(crate) fn deactivate(&mut self, id: u32, reason: LeaveReason) {
         let Some(entry) = self.entry(id) else { return };
@@ -47,24 +46,18 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
             entry.mailbox = None;
         }
 
-        // A pending claim must wake up to see that it has failed.
-        let is_claiming = entry.claim_acks.is_some();
-        self.needs_wakeup |= is_claiming;
+        // An activation that waits for its key must wake up to see that it has failed.
+        let is_waiting = !entry.is_admitted;
+        self.needs_wakeup |= is_waiting;
 
         if previous_reason.is_none() {
             self.deactivating_count += 1;
-            // Otherwise `pass_turn` queues the deactivation when the actor is returned.
+            // Otherwise `finish` queues the deactivation when the actor is returned.
             if is_unused {
                 self.deactivations.push_back(id);
             }
         }
         self.mark_used(id);
-    }
-
-    /// Deactivates an actor that another node is waiting for, ahead of other pending deactivations.
-    pub(super) fn deactivate_urgently(&mut self, id: u32) {
-        self.deactivate(id, LeaveReason::Moved);
-        self.prioritize_deactivation(id);
     }
 
     /// Moves a deactivation to the front of the queue, the first time that something waits for it.
@@ -73,15 +66,6 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
         if !entry.is_deactivation_awaited {
             entry.is_deactivation_awaited = true;
             self.deactivations.push_front(id);
-        }
-    }
-
-    /// Deactivates the idle actors for which `has_lost_lock` is true.
-    pub(crate) fn deactivate_unlocked(&mut self, has_lost_lock: impl Fn(&O) -> bool) {
-        for id in 0..self.slots.len() as u32 {
-            if self.entry(id).and_then(|entry| entry.actor.as_ref()).is_some_and(&has_lost_lock) {
-                self.deactivate(id, LeaveReason::Moved);
-            }
         }
     }
 

@@ -3,23 +3,29 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::sync::watch;
+
 use super::deactivation::LeaveReason;
 use super::mailbox::Mailbox;
-use super::peers::Member;
 use super::table::TICK;
+use crate::contract::info::sticky_key::StickyKey;
 
 /// Length of a statistics window. An actor's calls are counted for the current and the previous
 /// window.
 const WINDOW_SECONDS: u64 = 10;
 
-/// `N` is a node id, `O` an actor, and `W` a queued call.
-pub(crate) struct Entry<N: Member, O, W> {
+/// `O` is an actor, and `W` a queued call.
+pub(crate) struct Entry<O, W> {
     pub(crate) key: Arc<str>,
-    pub(super) key_hash: N::KeyHash,
+    pub(super) key_hash: StickyKey,
     /// `None` while a call, an activation or a deactivation has exclusive access.
     pub(super) actor: Option<O>,
-    /// The nodes that have agreed to the claim. `None` once the actor may be activated.
-    pub(super) claim_acks: Option<Vec<N>>,
+    /// Whether this node may have the key's actor, so that no other node may.
+    pub(super) is_admitted: bool,
+    /// Whether it is admitted although the current view gives the key to no node or another.
+    pub(super) is_misplaced: bool,
+    /// Set while the key's owner waits for the deactivation. Dropped once that is done.
+    pub(super) released: Option<watch::Sender<()>>,
     /// `None` unless a call has had to wait since the actor was last idle.
     pub(crate) mailbox: Option<Box<Mailbox<W>>>,
     /// Set once the actor is to be deactivated, which waits for its current call.
@@ -28,28 +34,26 @@ pub(crate) struct Entry<N: Member, O, W> {
     pub(super) is_deactivation_awaited: bool,
     /// Whether the entry is in the table's idle list. It stays there while only timers run.
     pub(super) is_idle: bool,
-    /// How many actors wait for the call that has exclusive access, or for which the loader runs.
-    /// Only an exclusive service records it: see `held_shards.rs`.
-    pub(super) chain_length: u8,
     pub(super) last_used: Duration,
     /// Call counts for the statistics window that contains `last_used`, and for the previous
     /// window.
     calls: [u32; 2],
 }
 
-impl<N: Member, O, W> Entry<N, O, W> {
-    /// Creates the entry of a key that is about to be claimed.
-    pub(super) fn new(key: Arc<str>, key_hash: N::KeyHash, now: Duration) -> Self {
+impl<O, W> Entry<O, W> {
+    /// Creates the entry of a key that is about to be activated.
+    pub(super) fn new(key: Arc<str>, key_hash: StickyKey, now: Duration) -> Self {
         Self {
             key,
             key_hash,
             actor: None,
-            claim_acks: Some(Vec::new()),
+            is_admitted: false,
+            is_misplaced: false,
+            released: None,
             mailbox: None,
             deactivation_reason: None,
             is_deactivation_awaited: false,
             is_idle: false,
-            chain_length: 0,
             last_used: now,
             // Counts the call that creates the entry.
             calls: [1, 0],

@@ -30,9 +30,6 @@ pub(crate) trait Waiter {
     fn has_backpressure(&self) -> bool {
         false
     }
-
-    /// The [length](super::held_shards::CallChain::length) of the call's chain.
-    fn chain_length(&self) -> u8;
 }
 
 pub(crate) struct Mailbox<W> {

@@ -1,8 +1,8 @@
-//! The messages by which the providers of a service agree on the node that hosts a key.
+//! The I/O by which actors move between the holders of their service's lease.
 //!
-//! [`claim`] wins a key before its activation, [`reactivation`] activates a key that has moved, and
-//! [`exchange`] is the hidden service that carries both. The decisions are in `logic/`.
+//! [`handoff`] waits until a key may be activated, and [`reactivation`] activates a key that has
+//! moved. [`exchange`] has the messages of both. The decisions are in `logic/placement.rs`.
 
-pub(super) mod claim;
 pub(crate) mod exchange;
+pub(super) mod handoff;
 pub(super) mod reactivation;

@@ -42,12 +42,6 @@ impl Access {
     pub fn ignored_providers(&self, service: &str) -> Vec<Denial> {
         self.0.ignored_providers(service)
     }
-
-    /// Whether this node has a policy, and any node offers a keyed service with this name, even
-    /// without the grant.
-    pub fn guards_actors(&self, service: &str) -> bool {
-        self.0.guards_actors(service)
-    }
 }
 
 /// The certificates and revocations that a node knows: see [`NodeExt::trust`](super::NodeExt::trust).

@@ -41,6 +41,8 @@ pub mod jobs;
 pub mod locks;
 mod membership;
 mod node;
+#[cfg(feature = "postgres")]
+pub mod postgres;
 pub mod settings;
 pub mod util;
 pub mod work;

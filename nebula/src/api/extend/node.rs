@@ -1,6 +1,7 @@
 //! The entry point from a node to the handles of its extensions.
 
 use macula::{Incident, IncidentCause, IncidentKind, Mesh};
+use nebula_util::task::Process;
 
 use super::diagnostics::Diagnostics;
 use super::{Access, Membership, Trust};
@@ -20,6 +21,9 @@ pub trait NodeExt {
 
     /// Queries of other nodes' samples, routes, metrics and events.
     fn diagnostics(&self) -> Diagnostics<'_>;
+
+    /// The tasks that a simulation pauses with the node.
+    fn process(&self) -> &Process;
 
     /// The node's recent problems, which `nebula doctor` shows.
     fn incidents(&self) -> Incidents;
@@ -48,6 +52,10 @@ impl NodeExt for Node {
 
     fn diagnostics(&self) -> Diagnostics<'_> {
         Diagnostics(self)
+    }
+
+    fn process(&self) -> &Process {
+        &self.server().process
     }
 
     fn incidents(&self) -> Incidents {

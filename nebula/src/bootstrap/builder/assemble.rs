@@ -7,6 +7,7 @@ use std::sync::{Arc, OnceLock};
 use futures_util::FutureExt as _;
 use macula::{Mesh, rpc};
 use nebula_util::discard::Discard as _;
+use nebula_util::task::{self, Process};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
@@ -31,6 +32,8 @@ use crate::contract::info::by_name::ContractRegistry;
 use crate::contract::payload::dropped_fields::DroppedFieldLog;
 use crate::diagnostics::monitor::{MonitoredParts, NodeMonitor};
 use crate::diagnostics::service::{DiagnosticsService, NodeCell};
+use crate::lease::arbiter::Choice;
+use crate::lease::registry::Leases;
 use crate::node::feature::{Feature, Setup};
 use crate::node::history::NodeHistory;
 use crate::node::signals::ReceivedSignals;
@@ -150,6 +153,7 @@ impl NodeParts {
     pub(super) fn assemble(
         self,
         mesh: Mesh,
+        arbiter: Choice,
         signals: ReceivedSignals,
         is_client_only: bool,
     ) -> Node {
@@ -165,7 +169,8 @@ impl NodeParts {
 
         let changes = watch::Sender::new(());
         let local_services_changed = changes.subscribe();
-        let server = self.serving_node(&mesh, &live, changes);
+        let leases = Arc::new(Leases::new(&mesh, arbiter, self.settings.lease_duration));
+        let server = self.serving_node(&mesh, &live, &leases, changes);
 
         let Self { settings, slots, contracts, dropped_fields, work, topology, proxies, .. } = self;
         let tags = settings.mesh.tags.iter().map(|tag| tag.as_str().into()).collect();
@@ -180,8 +185,10 @@ impl NodeParts {
         let calling_node = Arc::new(CallingNode {
             mesh,
             live,
+            leases,
             local_services_changed,
             handle: Handle::current(),
+            process: Process::current(),
             started: Instant::now(),
             name,
             tags: self.tags,
@@ -218,6 +225,9 @@ impl NodeParts {
             history,
             signals,
         });
+        if let Some(voters) = node.features().find_map(|feature| feature.arbiter(&node)) {
+            node.leases().voters.get_or_init(|| voters);
+        }
         self.diagnostics.set(node.downgrade()).discard("set only here");
         node
     }
@@ -250,18 +260,20 @@ impl NodeParts {
             monitor,
             self.settings.has_constant_samples,
         );
-        tokio::spawn(refresh_loop.boxed()).abort_handle()
+        task::spawn(refresh_loop.boxed()).abort_handle()
     }
 
     fn serving_node(
         &self,
         mesh: &Mesh,
         live: &Arc<LiveCluster>,
+        leases: &Arc<Leases>,
         changes: watch::Sender<()>,
     ) -> Arc<ServingNode> {
         let server = Arc::new(ServingNode {
             mesh: mesh.clone(),
             live: Arc::clone(live),
+            leases: Arc::clone(leases),
             slots: Arc::clone(&self.slots),
             contracts: Arc::clone(&self.contracts),
             dropped_fields: Arc::clone(&self.dropped_fields),
@@ -277,6 +289,7 @@ impl NodeParts {
             has_overload_protection: self.settings.overload_protection,
             replicas: self.replicas.clone(),
             node: OnceLock::new(),
+            process: Process::current(),
         });
 
         // The server owns the lookup, so a strong reference would be a cycle.

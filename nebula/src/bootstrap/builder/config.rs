@@ -23,6 +23,7 @@ use crate::bootstrap::declared_files::read_count;
 use crate::cluster::Topology;
 use crate::cluster::routing::Routing;
 use crate::contract::error::Result;
+use crate::lease::arbiter::ArbiterSetting;
 use crate::serve::settings::{ConfigError, Sources};
 
 /// Settings from a file or the environment. An absent setting keeps the value set in code.
@@ -65,6 +66,8 @@ struct SettingOverrides {
     join_timeout: Option<HumanDuration>,
     bootstrap_timeout: Option<HumanDuration>,
     grace: Option<HumanDuration>,
+    arbiter: Option<String>,
+    lease_duration: Option<HumanDuration>,
     overload_protection: Option<bool>,
     routing: BTreeMap<String, Routing>,
     limits: LimitOverrides,
@@ -105,7 +108,7 @@ impl NodeBuilder {
     /// `advertise`, `reach` (`"auto"` or `"direct"`), `relay` (`true` or `false`), `relay_tcp`,
     /// `tcp_links`, `unix_links`, `seeds`, `seed_files`, `local_discovery`, `lan` (with that feature),
     /// `runtime_dir`, `topology` (a file), `default_timeout`, `join_timeout`, `bootstrap_timeout`,
-    /// `grace`, `replicas`, `replicas_file`, `replica_group`, `overload_protection`, `routing` and
+    /// `grace`, `arbiter`, `lease_duration`, `replicas`, `replicas_file`, `replica_group`, `overload_protection`, `routing` and
     /// `limits`. The keys of the `limits` table are the fields of [`Limits`](crate::Limits).
     /// Durations are written as `500ms`, `2s`, `5m` or `1h`.
     ///
@@ -270,6 +273,8 @@ impl NodeSettings {
         self.mesh.bootstrap_timeout =
             duration(config.bootstrap_timeout).or(self.mesh.bootstrap_timeout);
         set(&mut self.grace, duration(config.grace));
+        set(&mut self.arbiter, config.arbiter.map(ArbiterSetting::Named));
+        set(&mut self.lease_duration, duration(config.lease_duration));
         set(&mut self.overload_protection, config.overload_protection);
 
         set(&mut self.replicas, config.replicas);

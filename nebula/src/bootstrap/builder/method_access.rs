@@ -10,6 +10,8 @@ pub(super) fn method_access(service: &str, method: &str) -> Option<MethodAccess>
     let service = if service.starts_with("nebula.jobs.") { "nebula.jobs" } else { service };
 
     match (service, method) {
+        // Any caller of all providers must know who they are.
+        (_, "holders") if service.starts_with("nebula.resync.") => Some(Members),
         ("nebula.votes", "send" | "would_elect") => Some(Providers),
         ("nebula.votes", "describe") | ("nebula.jobs", "counts" | "paused" | "problems") => {
             Some(Members)
@@ -40,6 +42,8 @@ mod tests {
             ("nebula.node", "drain", None),
             ("nebula.replica", "reclaim_ids", Some(Admins)),
             ("nebula.node.other", "report", None),
+            ("nebula.resync.Flags", "holders", Some(Members)),
+            ("nebula.resync.Flags", "heartbeat", None),
             ("Sales", "report", None),
         ] {
             assert_eq!(method_access(service, method), expected, "{service}.{method}");

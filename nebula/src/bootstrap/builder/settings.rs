@@ -21,6 +21,8 @@ use crate::cluster::routing::Routing;
 use crate::contract::error::{Error, Result};
 use crate::contract::info::limits::TIMEOUT_MAX;
 use crate::contract::info::policy::Policy;
+use crate::lease::arbiter::ArbiterSetting;
+use crate::lease::registry::{DEFAULT_DURATION, MAX_DURATION, MIN_DURATION};
 
 /// The default grace period of a shutdown.
 const DEFAULT_GRACE_PERIOD: Duration = Duration::from_secs(10);
@@ -56,6 +58,8 @@ pub(crate) struct NodeSettings {
     pub(crate) random_seed: Option<u64>,
     pub(crate) max_extensions: Option<u32>,
     pub(crate) grace: Duration,
+    pub(crate) arbiter: ArbiterSetting,
+    pub(crate) lease_duration: Duration,
     pub(crate) roles: Option<Roles>,
     pub(crate) generic_on_mismatch: bool,
     pub(crate) encode_local_calls: bool,
@@ -72,6 +76,7 @@ impl NodeSettings {
         Self {
             mesh: macula::Settings::new(name),
             grace: DEFAULT_GRACE_PERIOD,
+            lease_duration: DEFAULT_DURATION,
             overload_protection: true,
             inherited_headers: Vec::new(),
             routing: Vec::new(),
@@ -119,6 +124,9 @@ pub(super) fn check(settings: &NodeSettings) -> Result<()> {
                 text.len(),
             )));
         }
+    }
+    if !(MIN_DURATION..=MAX_DURATION).contains(&settings.lease_duration) {
+        return Err(Error::msg("`lease_duration` must be between 3 s and 1 h"));
     }
     if let Some(reason) = name_fault(&settings.mesh.name) {
         return Err(Error::msg(format!(

@@ -49,6 +49,7 @@ impl NodeBuilder {
     /// - a default timeout of zero or of more than 24 hours
     /// - one of the [`limits`](Self::limits) that must not be zero
     /// - an empty cluster secret
+    /// - an invalid [`arbiter`](Self::arbiter) or [`lease_duration`](Self::lease_duration)
     /// - a seed that [`seed`](Self::seed) rejects, or an unreadable seed file
     /// - an attribute's selector that refers to a name or tag missing from the topology
     /// - an address that is in use
@@ -85,6 +86,7 @@ impl NodeBuilder {
             let mut settings = read_settings(settings).await?;
             let services = InitialServices::new(&mut settings, services, managed)?;
             let mesh_settings = settings.for_mesh()?;
+            let arbiter = settings.arbiter.choose(&mesh_settings)?;
             let declared_files = DeclaredFiles::new(
                 settings.replicas_file.take().map(|path| (path, settings.replicas)),
                 settings.topology_file.take().zip(settings.topology.clone()),
@@ -99,7 +101,7 @@ impl NodeBuilder {
             }
 
             // Phase 3: assemble the node.
-            let node = parts.assemble(mesh, signals, services.is_client_only);
+            let node = parts.assemble(mesh, arbiter, signals, services.is_client_only);
 
             // Phase 4: start the services. A caller that drops this future has no handle with which
             // to stop the node, so the guard then spawns the shutdown.

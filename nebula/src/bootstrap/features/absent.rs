@@ -99,6 +99,11 @@ absent_methods! {
 }
 
 absent_methods! {
+    "cache", "coherent caches need the Cargo feature `cache` of nebula-rpc", Caches;
+    crate::node::Node { cache(_name, _load); }
+}
+
+absent_methods! {
     "dht", "the DHT needs the Cargo feature `dht` of nebula-rpc", Dht;
     crate::node::Node { dht(); }
 }

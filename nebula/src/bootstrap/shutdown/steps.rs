@@ -16,6 +16,7 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use futures_util::future::{JoinAll, join, join_all};
 use nebula_util::discard::Discard as _;
+use nebula_util::task;
 use nebula_util::wait::deadline_after;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -66,6 +67,7 @@ pub(super) async fn run(node: &Node) -> Result<()> {
         shutdown.deactivate_actors().await;
         let stopping = shutdown.stop_services(application).await;
         errors.extend(run_checks(&mut checks));
+        node.leases().close().await;
         node.server().unfinished.application_stopped.cancel();
         (errors, stopping)
     };
@@ -433,7 +435,7 @@ fn run_checks(checks: &mut Vec<FinalCheck>) -> Vec<Error> {
 
 fn begin_stop(services: Vec<ServiceHandle>) -> Vec<StoppingService> {
     let stop = |service: ServiceHandle| {
-        (service.clone(), tokio::spawn(async move { service.stop().await }.boxed()))
+        (service.clone(), task::spawn(async move { service.stop().await }.boxed()))
     };
     services.into_iter().map(stop).collect()
 }

@@ -115,6 +115,7 @@ impl<'a> InlineCall<'a> {
     ) -> bool {
         spec.client_state.handler_context.is_none()
             && !spec.spawns_local
+            && !served.resyncs()
             && !is_local_suspect(spec)
             && !served.is_congested(method_index)
     }

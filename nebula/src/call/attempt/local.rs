@@ -110,7 +110,8 @@ impl LocalAttempt {
 
         let mut attempt = Self { local_node, served, began, control, future, tracked: None };
         attempt.update_suspicion(call);
-        if call.spawns_local {
+        // A `resync` hook waits for earlier calls, which a caller must not be able to park.
+        if call.spawns_local || attempt.served.resyncs() {
             let _entered = enter(attempt.local_node.as_deref());
             attempt.future = spawn_if_pending(attempt.future);
         }

@@ -23,6 +23,7 @@ use macula::rpc::admission::Permit;
 use macula::rpc::{
     CallControl, CallCounts, Executed, Headers, Phase, RpcError, run_blocking_method,
 };
+use nebula_util::task;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio::task::coop::unconstrained;
@@ -132,7 +133,7 @@ impl DeadlineWatch {
                 is_queued.store(false, Relaxed);
                 handler.run().await
             };
-            let task = tokio::spawn(run_blocking_method(method.wire_id(), run).boxed());
+            let task = task::spawn(run_blocking_method(method.wire_id(), run).boxed());
             BlockingHandler { task, control: self.control.clone() }.join().boxed()
         } else {
             if outlives_caller {
@@ -257,7 +258,7 @@ pub(super) fn spawn_if_pending(
         return future::ready(outcome).boxed();
     }
 
-    let task = AbortOnDropHandle::new(tokio::spawn(attempt.in_current_span().boxed()));
+    let task = AbortOnDropHandle::new(task::spawn(attempt.in_current_span().boxed()));
     // A caller that returns after the deadline must see the result, whatever its coop budget.
     unconstrained(task).map(|joined| joined.unwrap_or_else(|_| LocalOutcome::aborted())).boxed()
 }
@@ -295,9 +296,6 @@ pub(super) struct LocalStreams {
     stop: StopWatcher,
     /// `None` if the caller sends no stream.
     upload: Option<UploadTimeouts>,
-    /// Whether the service has a `resync` hook. That hook waits for all earlier calls, so the grace
-    /// period must end a stream even while its reader does not poll it.
-    is_resynced: bool,
 }
 
 /// Timeouts for a client-streaming call, until the method replies or opens its reply stream.
@@ -346,8 +344,7 @@ impl LocalStreams {
             reply_timeout,
             reply_timer: None,
         };
-        let is_resynced = served.core().resync_phase().is_some();
-        Self { opened, stop, upload: input.map(upload_timeouts), is_resynced }
+        Self { opened, stop, upload: input.map(upload_timeouts) }
     }
 
     /// Runs the handler until it returns or starts streaming.
@@ -356,7 +353,7 @@ impl LocalStreams {
         mut handler: BoxFuture<'static, LocalOutcome>,
         control: CallControl,
     ) -> LocalOutcome {
-        let Self { opened, mut stop, mut upload, is_resynced } = self;
+        let Self { opened, mut stop, mut upload } = self;
 
         // The handler may send its items and return with the last of the task's coop budget, and
         // the opened stream must still be noticed in that poll.
@@ -399,8 +396,8 @@ impl LocalStreams {
         let is_unfinished = |input: &Arc<dyn InputSlot>| input.progress().finished_at().is_none();
         // The caller may write its input before it reads any item. Nothing would poll the handler
         // meanwhile, so the handler needs a task.
-        if is_resynced || input.as_ref().is_some_and(is_unfinished) {
-            let task = AbortOnDropHandle::new(tokio::spawn(call.in_current_span()));
+        if input.as_ref().is_some_and(is_unfinished) {
+            let task = AbortOnDropHandle::new(task::spawn(call.in_current_span()));
             call =
                 task.map(|joined| joined.unwrap_or_else(|_| Err(RpcError::Aborted.into()))).boxed();
         }

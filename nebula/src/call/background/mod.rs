@@ -13,6 +13,7 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use nebula_util::log_throttle::LogThrottle;
 use nebula_util::sync::Mutex;
+use nebula_util::task::Process;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
@@ -30,6 +31,7 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 pub(crate) struct BackgroundCalls {
     /// The node's runtime, because the caller's runtime may shut down before the call finishes.
     runtime: Handle,
+    process: Process,
     tasks: TaskTracker,
     detached: DetachedCalls,
     stopped: CancellationToken,
@@ -43,6 +45,7 @@ impl BackgroundCalls {
     pub(crate) fn new(runtime: Handle) -> Self {
         Self {
             runtime,
+            process: Process::current(),
             tasks: TaskTracker::new(),
             detached: Mutex::new(Some(slab::Slab::new())),
             stopped: CancellationToken::new(),
@@ -63,7 +66,7 @@ impl BackgroundCalls {
                 () = calls => {}
             }
         };
-        self.tasks.spawn_on(task.boxed(), &self.runtime);
+        self.tasks.spawn_on(self.process.own(task).boxed(), &self.runtime);
     }
 
     #[inline]

@@ -87,23 +87,11 @@ impl Providers for CallProviders<'_> {
     }
 
     fn policy(&self) -> Policy {
-        let Self { local_node, call, .. } = self;
-        let route = self.candidates.route.as_ref();
-        let pins_by_shard = || route.is_some_and(|route| route.pins_by_shard());
-        match (call.policy, self.candidates.nodes.first()) {
-            (Policy::Pinned(key), _) if pins_by_shard() => Policy::Pinned(key.of_part()),
-            (Policy::Pinned(key), Some(first)) => {
-                let mesh = &local_node.mesh;
-                Policy::Pinned(peers::placement_key(
-                    mesh,
-                    &first.id,
-                    call.wire_id(&first.id, route),
-                    key,
-                ))
-            }
+        match self.call.policy {
+            policy @ Policy::Pinned(_) => policy,
             // Round robin without a counter keeps the order of the candidates.
-            _ if call.uses_replica_order => Policy::RoundRobin,
-            (policy, _) => self.rules().map_or(policy, |rules| rules.policy(policy)),
+            _ if self.call.uses_replica_order => Policy::RoundRobin,
+            policy => self.rules().map_or(policy, |rules| rules.policy(policy)),
         }
     }
 

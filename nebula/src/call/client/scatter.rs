@@ -13,6 +13,7 @@ use crate::call::multicast::builder::Multicast;
 use crate::call::multicast::prepared::PreparedCall;
 use crate::call::plan::spec::{CallSpec, CallTarget};
 use crate::call::plan::start::{CallStart, DeadlineMargin};
+use crate::call::quorum::fanout::FanoutKind;
 use crate::call::quorum::threshold::AnyTarget;
 use crate::call::reply::NodeRef;
 use crate::call::unicast::future::Unicast;
@@ -89,12 +90,12 @@ fn apply_deadline_margin(spec: &mut CallSpec<'_>, margin: &DeadlineMargin) {
 
 /// Calls each of `nodes` with its own arguments, and gathers the replies like any multicast call.
 ///
-/// `call` runs once per node, immediately and in order, and the call that it returns is sent to
+/// `call` runs once per item, immediately and in order, and the call that it returns is sent to
 /// exactly that node, with its own options. A listed node that is gone, or does not serve the
 /// method, gets an entry with an error.
 ///
-/// **A node that is listed twice is called once**, and its other items are dropped with a warning
-/// in the log. For one call per shard, use [`scatter_each`].
+/// A node that is listed twice is called twice, and has two entries. A quorum rejects such a list,
+/// because a node has only one vote. For calls that fail over, use [`scatter_each`].
 ///
 /// List the nodes that should exist. [`Node::nodes`](crate::Node::nodes) omits lost nodes, so with
 /// that list their work is skipped silently, and `majority()` counts only the survivors.
@@ -129,21 +130,16 @@ where
     M::Input: SentToMany,
     M::Shape: SentToMany,
 {
-    let mut listed = BTreeSet::new();
-    let mut items = 0;
-    let calls = nodes.into_iter().filter_map(|node| {
-        items += 1;
+    let calls = Vec::from_iter(nodes.into_iter().map(|node| {
         let target: NodeRef = node.clone().into();
-        let Call { mut spec, args, input, .. } = listed.insert(target.id).then(|| call(&node))?;
+        let Call { mut spec, args, input, .. } = call(&node);
         // One missing node must not hold up the others.
         spec.target = CallTarget::Node(target.id);
         spec.options = spec.options.no_wait();
-        Some((target, spec, Box::new(CallValues::<M>::new(args, input))))
-    });
-    let calls = Vec::from_iter(calls);
-    if items > calls.len() {
-        warn_of_duplicates(M::INFO.service_name(), M::INFO.method_name(), items - calls.len());
-    }
+        (target, spec, Box::new(CallValues::<M>::new(args, input)))
+    }));
+    let has_duplicates =
+        BTreeSet::from_iter(calls.iter().map(|call| call.0.id)).len() < calls.len();
     let local_node = calls.first().and_then(|(_, spec, _)| spec.node());
     Multicast::new(local_node, crate::call::multicast::decode_typed::<M>, move |kind| {
         let prepare = async move {
@@ -152,19 +148,12 @@ where
                 let part = PreparedCall::new(&mut spec, payload, || CallValues::<M>::boxed(), kind);
                 parts.push((target, part.await));
             }
-            PreparedCall::merge(parts, CalledMethod::typed::<M>(None))
+            let merged = PreparedCall::merge(parts, CalledMethod::typed::<M>(None));
+            if has_duplicates && matches!(kind, FanoutKind::Quorum(_)) {
+                return merged.without_targets("a quorum must list each node only once");
+            }
+            merged
         };
         prepare.boxed()
     })
-}
-
-fn warn_of_duplicates(service: &str, method: &str, dropped: usize) {
-    tracing::warn!(
-        target: "nebula::client::fanout",
-        service,
-        method,
-        dropped,
-        "`scatter` drops the items of nodes that are listed again; use `scatter_each` to make one \
-         call per item"
-    );
 }

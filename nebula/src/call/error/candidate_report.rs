@@ -5,7 +5,6 @@ use std::fmt;
 use nebula_util::text::Safe;
 
 use crate::call::error::attempt_log::AttemptLog;
-use crate::contract::error::Error;
 
 /// The label of an eligible node in [`CandidateReport::nodes`]. Programs compare it, so it is
 /// stable.
@@ -371,12 +370,6 @@ impl fmt::Display for NoTarget {
 }
 
 impl std::error::Error for NoTarget {}
-
-impl From<NoTarget> for Error {
-    fn from(error: NoTarget) -> Self {
-        Self::from_display(&error)
-    }
-}
 
 #[cfg(test)]
 mod tests {

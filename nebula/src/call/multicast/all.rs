@@ -7,23 +7,26 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream, Stream, StreamExt};
 
+use super::absent::{absent_entry, no_target_entry};
 use super::builder::Multicast;
 use super::record::ObserverSet;
 use super::rolling::Rolling;
+use super::until_complete::{Incomplete, until_complete};
 use super::{FanoutCall, ReplyClassifier};
 use crate::call::error::candidate_report::NoTarget;
 use crate::call::options::not_a_future::not_a_future;
 use crate::call::plan::calling_node::in_runtime;
 use crate::call::plan::observe::in_span;
-use crate::call::plan::spec::UnsentCall;
+use crate::call::plan::spec::{CallSpec, UnsentCall};
 use crate::call::quorum::fanout::{FanoutKind, TargetResult};
 use crate::call::reply::{Entry, Replies};
 use crate::contract::payload::method::{Error, Method, Value};
 
 /// An unsent multicast call that waits for every target.
 ///
-/// Awaiting it returns one entry per node, in a stable order; nodes that had not replied by their
-/// deadline have a `Deadline` error. [`stream`](Self::stream) returns the entries as they arrive.
+/// Awaiting it returns one entry per member, in a stable order. A node that had not replied by its
+/// deadline has a `Deadline` error, and a [missing](Replies::missing) one has `NoProvider`.
+/// [`stream`](Self::stream) returns the entries as they arrive.
 ///
 /// # Cancel safety
 ///
@@ -33,9 +36,9 @@ use crate::contract::payload::method::{Error, Method, Value};
 pub struct All<'a, M: Method>(pub(crate) UnsentCall<'a, M>);
 
 impl<'a, M: Method> All<'a, M> {
-    /// Returns the entries in arrival order. Entries for unresponsive nodes are yielded at their
-    /// deadline. Nothing is sent before the first poll; without any target the stream ends
-    /// immediately.
+    /// Returns the entries in arrival order. Those of unresponsive nodes come at their deadline,
+    /// and those of [missing](Replies::missing) members last. If no member is known, there is one
+    /// entry, with the reason. Nothing is sent before the first poll.
     ///
     /// # Cancel safety
     ///
@@ -44,6 +47,45 @@ impl<'a, M: Method> All<'a, M> {
         self,
     ) -> impl Stream<Item = Entry<Value<M>, Error<M>>> + Send + Unpin + use<'a, M> {
         self.0.multicast().stream()
+    }
+
+    /// Retries until the result [is complete](Replies::is_complete). A node that has succeeded is not
+    /// called again, and one that joins meanwhile is called too.
+    ///
+    /// The deadline is the timeout that the call or its client sets, and otherwise 30 s, or the
+    /// method's timeout if that is longer. A node that may have run the method is retried only if the
+    /// method is `idempotent`. The entries are sorted by name.
+    ///
+    /// A lost member counts for as long as the [roster](crate::guide::multicast#the-roster) lists it.
+    /// If the service [resynchronizes](crate::plugin::Plugin::resync), it counts only until its lease
+    /// has expired, and the result is empty if no node holds that lease.
+    ///
+    /// ```
+    /// # use nebula::prelude::*;
+    /// # #[service(global)]
+    /// # trait Flags { #[api(idempotent)] async fn set(&self, name: &str, is_on: bool); }
+    /// # async fn run(flags: FlagsClient) -> nebula::Result<()> {
+    /// flags.set("beta", true).all().until_complete().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// The deadline has passed, or a node has failed in a way that no retry can fix, such as an error
+    /// of the method. Nothing is rolled back.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future [cancels](crate::guide::calls#cancellation) the calls in flight, and
+    /// retries no further.
+    #[expect(clippy::type_complexity, reason = "an alias would be another public item")]
+    pub fn until_complete(
+        self,
+    ) -> BoxFuture<'a, Result<Replies<Value<M>, Error<M>>, Incomplete<Value<M>, Error<M>>>> {
+        let CallSpec { options, client_state, .. } = &self.0.spec;
+        let has_timeout = options.timeout.or(client_state.options.timeout).is_some();
+        until_complete(self.0.multicast(), has_timeout)
     }
 
     /// Calls the targets in the order of their names, at most `batch` at a time, and stops at the
@@ -60,12 +102,11 @@ impl<'a, M: Method> All<'a, M> {
     /// A leaf that has moved is called at its new hub. If its old hub was lost, an idempotent
     /// method is retried at the new one.
     ///
-    /// A node that is already lost or drained is [missing](Replies::missing), and gets no entry.
+    /// If a member is [missing](Replies::missing), the call fails before it starts, because that
+    /// member would keep the old state. To go on without it, exclude it with a selector.
+    ///
     /// Names are sorted as strings, so `db-10` comes before `db-2`; [`among`](crate::Call::among)
     /// sets another order. Nothing else is retried, and nothing is rolled back.
-    ///
-    /// A declared replica that never joined has no name, so it is not listed as missing. Before a
-    /// rollout, compare [`available_nodes`](crate::Call::available_nodes) with the replica count.
     ///
     /// ```
     /// # use nebula::prelude::*;
@@ -81,8 +122,7 @@ impl<'a, M: Method> All<'a, M> {
     }
 }
 
-/// Returns the entries of `call` as they arrive. The first poll finds the targets, and if there are
-/// none, the stream ends.
+/// Returns the entries of `call` as they arrive. The first poll finds the targets.
 pub(super) fn stream_all<'a, T: Send + 'a, E: Send + 'a>(
     call: Multicast<'a, T, E>,
 ) -> BoxStream<'a, Entry<T, E>> {
@@ -92,15 +132,21 @@ pub(super) fn stream_all<'a, T: Send + 'a, E: Send + 'a>(
         prepared.spawn_local_handler();
 
         let call = prepared.call;
-        if call.targets.nodes.is_empty() {
-            call.reject();
-            spans.end();
-            return None;
+        let absent = call.targets.absent().into_iter();
+        let mut absent = Vec::from_iter(absent.map(|node| absent_entry(node, &call.method)));
+        if !call.targets.nodes.is_empty() {
+            return (Some(StreamedAll { call, classifier, spans, has_error: false }), absent);
         }
-        Some(StreamedAll { call, classifier, spans, has_error: false })
+
+        let why = call.reject();
+        spans.end();
+        if absent.is_empty() {
+            absent.push(no_target_entry(why));
+        }
+        (None, absent)
     };
-    let steps = stream::once(started).flat_map(|all| stream::unfold(all, step));
-    steps.flat_map(stream::iter).boxed()
+    let steps = |(all, absent)| stream::unfold(all, step).chain(stream::iter([absent]));
+    stream::once(started).flat_map(steps).flat_map(stream::iter).boxed()
 }
 
 not_a_future!([M: Method] All<'a, M>);

@@ -9,6 +9,7 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::Stream;
 
+use super::absent::absent_entry;
 use super::agreed::Agreed;
 use super::all::stream_all;
 use super::prepared::PreparedCall;
@@ -86,7 +87,7 @@ impl<'a, T: Send + 'a, E: Send + 'a> Multicast<'a, T, E> {
         self
     }
 
-    /// Waits for every target, and returns one entry per node.
+    /// Waits for every target, and returns one entry per member.
     ///
     /// # Errors
     ///
@@ -103,14 +104,16 @@ impl<'a, T: Send + 'a, E: Send + 'a> Multicast<'a, T, E> {
             call.decide(&mut machine, &mut classifier).await;
             let mut replies = machine.into_replies(call.unanswered());
 
-            call.targets.hear_witnesses(&mut replies);
             call.record_result(replies.failures().next().is_none());
+            for node in call.targets.absent() {
+                replies.push(absent_entry(node, &call.method));
+            }
             Ok(replies)
         })
     }
 
-    /// Like [`all`](Self::all), but returns the entries as they arrive. Without any target, the
-    /// stream ends immediately.
+    /// Like [`all`](Self::all), but returns the entries as they arrive. Without any target, it
+    /// yields an error.
     ///
     /// # Cancel safety
     ///

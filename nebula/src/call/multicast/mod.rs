@@ -11,9 +11,11 @@
 //! [`call::quorum`](super::quorum) counts the results and *decides* the call. `decide` connects the
 //! two: it receives results, has the `ReplyClassifier` decode them, and passes them to the machine.
 
+mod absent;
 pub(crate) mod agreed;
 pub(crate) mod all;
 pub(crate) mod builder;
+mod convert;
 mod hedging;
 mod in_flight;
 pub(crate) mod prepared;
@@ -23,7 +25,7 @@ mod request;
 pub(crate) mod rolling;
 mod stragglers;
 pub(crate) mod targets;
-mod witnesses;
+pub(crate) mod until_complete;
 
 use std::any::Any;
 use std::future::poll_fn;

@@ -51,7 +51,7 @@ impl PreparedCall {
         };
 
         // The search is boxed, because few calls have to wait.
-        let (mut targets, now) = match Targets::known(call, kind) {
+        let (mut targets, mut now) = match Targets::known(call, kind) {
             Some(targets) => (targets, call.started),
             None => {
                 let search = if precheck.is_ok() { Search::Wait } else { Search::Now };
@@ -59,8 +59,9 @@ impl PreparedCall {
                 (in_span(observers.as_deref_mut(), find).await, Instant::now())
             }
         };
-        if kind == FanoutKind::All {
-            targets.call_witnesses(&mut call.headers);
+        if matches!(kind, FanoutKind::All | FanoutKind::Rolling) && targets.needs_lease() {
+            targets.apply_lease(call).boxed().await;
+            now = Instant::now();
         }
 
         // The search may have used up the timeout. Fail the call here, because a rolling call
@@ -130,6 +131,14 @@ impl PreparedCall {
         merged.call.in_flight.requests = Requests(requests);
         merged.call.targets.coverage.set_missing(missing);
         merged
+    }
+
+    /// Makes the call fail unsent, for this reason.
+    pub(crate) fn without_targets(mut self, problem: &str) -> Self {
+        let why = Some(self.call.why().with_fatal_error(problem));
+        let coverage = std::mem::take(&mut self.call.targets.coverage);
+        self.call.targets = Targets { why, coverage, ..Targets::default() };
+        self
     }
 
     /// Sets [`CallSpec::spawns_local`] if the result of another target can come first.

@@ -122,19 +122,27 @@ impl Request {
         start(&self.call, args, node, route.or(self.route.as_ref()), Launch::Together)
     }
 
+    pub(super) fn timeout(&self) -> Duration {
+        self.call.time_budget.deadline() - self.call.started
+    }
+
+    /// The call with this timeout from now on.
+    pub(super) fn renewed_call(&self, timeout: Duration) -> OutgoingCall {
+        let mut call = self.call.clone();
+        let budget = call.time_budget;
+        call.started = Instant::now();
+        let whole = DeadlineBudget::new(call.started + timeout, budget.room(), budget.extensions());
+        call.time_budget = self.margin.as_ref().map_or(whole, |margin| margin.apply(whole));
+        call
+    }
+
     /// Starts an attempt that runs by itself, and has the call's whole timeout from now on.
     pub(super) fn roll_to(
         &mut self,
         node: &NodeRef,
         route: RouteRef<'_>,
     ) -> Result<BoxFuture<'static, AttemptReply>, CallError> {
-        let mut call = self.call.clone();
-        let budget = call.time_budget;
-        let timeout = budget.deadline() - call.started;
-        call.started = Instant::now();
-        let whole = DeadlineBudget::new(call.started + timeout, budget.room(), budget.extensions());
-        call.time_budget = self.margin.as_ref().map_or(whole, |margin| margin.apply(whole));
-
+        let call = self.renewed_call(self.timeout());
         let payload = &mut **self.payload.get_or_insert_with(self.new_reply_payload);
         let args = Arguments { payload, encoded: &mut self.args, is_retained: true };
         let attempt = start(&call, args, node, route.or(self.route.as_ref()), Launch::Rolling)?;

@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until};
 
+use super::absent::not_up;
 use crate::call::candidates::names::{one_per_name, without_predecessors};
 use crate::call::candidates::{Candidates, NoCandidates, cancelled};
 use crate::call::error::CallError;
@@ -58,6 +59,8 @@ pub(crate) struct Targets {
     pub(super) replicas: Option<Arc<ReplicaSet>>,
     /// Set if the targets are members of this cluster, and the call has a selector or no filter.
     pub(super) roster: Option<Arc<CallRoster>>,
+    /// Set once the holders of the service's lease are known: those that are no targets.
+    pub(super) absent_holders: Option<Vec<NodeRef>>,
     /// Why this node knows too little to compute a majority, if it does.
     pub(super) unknown_total: Option<&'static str>,
     /// The reason why no node is eligible, if none is.
@@ -282,12 +285,7 @@ impl Targets {
         node: &NodeRef,
         method: &CalledMethod,
     ) -> Result<(), CallError> {
-        if !self.is_absent(node) {
-            return Ok(());
-        }
-        let (service, method) = method.names();
-        let problem = format!("{node} is not up, or does not accept calls to this method");
-        Err(CallError::NoProvider(CandidateReport::new(service, method).with_fatal_error(&problem)))
+        if self.is_absent(node) { Err(not_up(node, method)) } else { Ok(()) }
     }
 
     /// Whether this is a member of a replica set that is not eligible.

@@ -5,4 +5,4 @@
 
 pub(crate) mod counters;
 pub(crate) mod failed;
-mod status;
+pub(crate) mod status;

@@ -5,14 +5,10 @@
 //! in the data (`no`, `yes` or `unknown`) tells both internal and external callers whether the
 //! method ran.
 
-use std::fmt::Display;
 use std::time::Duration;
 
 use crate::call::error::CallError;
 use crate::call::error::attempt::Executed;
-use crate::call::error::candidate_report::NoTarget;
-use crate::call::reply::Replies;
-use crate::call::reply::fanout_error::{FirstError, QuorumError};
 use crate::contract::status::{IntoStatus, Status};
 
 /// The status of the application error, or else a status for the call failure.
@@ -38,75 +34,9 @@ impl<E: IntoStatus> IntoStatus for CallError<E> {
     }
 }
 
-/// `service_not_available`.
-impl IntoStatus for NoTarget {
-    fn status(&self) -> Status {
-        unavailable(Executed::No).with_internal_message(self)
-    }
-
-    fn shown(&self) -> Option<Status> {
-        Some(unavailable(Executed::No))
-    }
-}
-
-/// The application error's status if all nodes, except cancelled stragglers, returned application
-/// errors with the same code; otherwise `service_not_available`.
-impl<T, E: IntoStatus + Display> IntoStatus for FirstError<T, E> {
-    fn status(&self) -> Status {
-        match split_first(self) {
-            Ok(error) => mark_executed(error.status()),
-            Err(status) => status.with_internal_message(self),
-        }
-    }
-
-    fn shown(&self) -> Option<Status> {
-        match split_first(self) {
-            Ok(error) => error.shown().map(mark_executed),
-            Err(status) => Some(status),
-        }
-    }
-}
-
-/// The application error's status if all nodes, except cancelled stragglers, returned application
-/// errors with the same code; otherwise `timeout` or `service_not_available`. A quorum of 0 is an
-/// internal error.
-impl<T, E: IntoStatus + Display> IntoStatus for QuorumError<T, E> {
-    fn status(&self) -> Status {
-        match split_quorum(self) {
-            Ok(error) => mark_executed(error.status()),
-            Err(status) => status.with_internal_message(self),
-        }
-    }
-
-    fn shown(&self) -> Option<Status> {
-        match split_quorum(self) {
-            Ok(error) => error.shown().map(mark_executed),
-            Err(status) => Some(status).filter(Status::is_public),
-        }
-    }
-}
-
 /// Lets `?` convert the error in a function that returns a [`Status`]. Nothing is redacted yet.
 impl<E: IntoStatus> From<CallError<E>> for Status {
     fn from(error: CallError<E>) -> Self {
-        error.status()
-    }
-}
-
-impl<T, E: IntoStatus + Display> From<FirstError<T, E>> for Status {
-    fn from(error: FirstError<T, E>) -> Self {
-        error.status()
-    }
-}
-
-impl<T, E: IntoStatus + Display> From<QuorumError<T, E>> for Status {
-    fn from(error: QuorumError<T, E>) -> Self {
-        error.status()
-    }
-}
-
-impl From<NoTarget> for Status {
-    fn from(error: NoTarget) -> Self {
         error.status()
     }
 }
@@ -136,41 +66,15 @@ fn call_status<E>(error: &CallError<E>) -> Status {
     with_executed(status, error.executed())
 }
 
-/// Returns the unanimous application error as `Ok`, or else the status of the failure as `Err`.
-fn split_first<T, E: IntoStatus>(error: &FirstError<T, E>) -> Result<&E, Status> {
-    match error {
-        FirstError::NoTarget(_) => Err(unavailable(Executed::No)),
-        FirstError::NoSuccess(replies) => split_replies(replies),
-    }
-}
-
-/// Like [`split_first`], for a quorum.
-fn split_quorum<T, E: IntoStatus>(error: &QuorumError<T, E>) -> Result<&E, Status> {
-    Err(match error {
-        QuorumError::NoTarget(why) if why.is_zero_quorum() => {
-            with_executed(Status::internal_error(""), Executed::No)
-        }
-        QuorumError::NoTarget(_) | QuorumError::TopologyMismatch { .. } => {
-            unavailable(Executed::No)
-        }
-        QuorumError::NotReached(replies) => return split_replies(replies),
-        QuorumError::Deadline(replies) => with_executed(Status::timeout(""), executed(replies)),
-    })
-}
-
-fn unavailable(executed: Executed) -> Status {
-    with_executed(Status::service_not_available(""), executed)
-}
-
 /// A method that returns the status of its own failed call has run, even if that call has not.
-fn mark_executed(status: Status) -> Status {
+pub(crate) fn mark_executed(status: Status) -> Status {
     match status.get("executed") {
         Some("no" | "unknown") => with_executed(status, Executed::Yes),
         _ => status,
     }
 }
 
-fn with_executed(status: Status, executed: Executed) -> Status {
+pub(crate) fn with_executed(status: Status, executed: Executed) -> Status {
     let executed = match executed {
         Executed::No => "no",
         Executed::Yes => "yes",
@@ -183,30 +87,6 @@ fn with_executed(status: Status, executed: Executed) -> Status {
 fn ceil_seconds(time: Duration) -> u64 {
     let round_up = u64::from(time.subsec_nanos() > 0);
     time.as_secs().saturating_add(round_up).max(1)
-}
-
-fn executed<T, E>(replies: &Replies<T, E>) -> Executed {
-    replies.iter().fold(Executed::No, |so_far, entry| {
-        so_far.or(entry.result.as_ref().map_or_else(CallError::executed, |_| Executed::Yes))
-    })
-}
-
-/// Returns the first application error if there are no other errors and no successes, and all have
-/// the same code. Any success yields `service_not_available`, since the error's status would hide
-/// its side effects. Cancelled stragglers are ignored.
-fn split_replies<T, E: IntoStatus>(replies: &Replies<T, E>) -> Result<&E, Status> {
-    let not_unanimous = || unavailable(executed(replies));
-    let mut first: Option<(&E, Status)> = None;
-    for entry in replies {
-        match (&entry.result, &first) {
-            (Err(CallError::Cancelled(_)), _) => {}
-            (Err(CallError::App(error)), None) => first = Some((error, error.status())),
-            (Err(CallError::App(error)), Some((_, status)))
-                if error.status().code() == status.code() => {}
-            _ => return Err(not_unanimous()),
-        }
-    }
-    first.map(|(error, _)| error).ok_or_else(not_unanimous)
 }
 
 /// The entry that marks the status of a denial by the access policy.

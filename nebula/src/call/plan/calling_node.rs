@@ -12,6 +12,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use macula::Mesh;
 use macula::identity::NodeId;
+use nebula_util::task::{self, Process};
 use tokio::runtime::{Builder, EnterGuard, Handle, Runtime};
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
@@ -35,6 +36,7 @@ use crate::contract::context::Caller;
 use crate::contract::info::by_name::ContractRegistry;
 use crate::contract::info::policy::Policy;
 use crate::contract::payload::dropped_fields::DroppedFieldLog;
+use crate::lease::registry::Leases;
 use crate::observe::WorkLog;
 use crate::serve::admission::sequencer::Sequencer;
 use crate::serve::served::ServedService;
@@ -45,8 +47,10 @@ pub(crate) struct CallingNode {
     pub(crate) mesh: Mesh,
     /// The latest snapshot of the cluster's nodes.
     pub(crate) live: Arc<LiveCluster>,
+    pub(crate) leases: Arc<Leases>,
     /// The runtime on which the node was started.
     pub(crate) handle: Handle,
+    pub(crate) process: Process,
     /// The time at which the node started.
     pub(crate) started: Instant,
     pub(crate) name: Box<str>,
@@ -172,7 +176,7 @@ pub(crate) fn enter(node: Option<&CallingNode>) -> Option<EnterGuard<'_>> {
 /// Spawns a task for a client without a node.
 pub(crate) fn spawn(task: BoxFuture<'static, ()>) {
     let _entered = enter(None);
-    drop(tokio::spawn(task));
+    drop(task::spawn(task));
 }
 
 /// Runs `future`, entering the node's runtime whenever `future` is polled outside a runtime.

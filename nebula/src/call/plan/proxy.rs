@@ -162,11 +162,6 @@ pub(crate) trait ProxyRoute: Debug + Send + Sync {
         None
     }
 
-    /// Whether pinned calls go to the owner of their key's shard, and not to that of the key.
-    fn pins_by_shard(&self) -> bool {
-        false
-    }
-
     /// Whether the proxy fans the call out, so that an attempt says nothing about its provider.
     fn fans_out(&self) -> bool {
         false

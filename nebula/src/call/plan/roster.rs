@@ -31,6 +31,7 @@ use crate::cluster::peer_topologies::PeerTopology;
 use crate::cluster::topology_cell::DeclaredTopology;
 use crate::cluster::{Selector, Topology, TopologyHash};
 use crate::contract::info::is_internal_service;
+use crate::lease::handle::Purpose;
 
 /// The number of selectors per method whose rosters are cached.
 const MAX_CACHED: usize = 8;
@@ -42,6 +43,8 @@ const FETCH_TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub(crate) struct CallRoster {
     pub(crate) nodes: Roster,
+    /// Whether the service resynchronizes, so that its lease says whom a call to all must reach.
+    pub(crate) resyncs: bool,
     pub(crate) absences: Arc<Absences>,
     /// This node's topology, or else that of the providers.
     pub(crate) topology: Option<Arc<Topology>>,
@@ -171,6 +174,8 @@ impl CallRoster {
         let nodes = local_node.roster(service, providers, &selector, topology.as_deref());
 
         Self {
+            resyncs: nodes.required.is_some()
+                || local_node.leases.has(&Purpose::Resync.lease_name(service)),
             absences: Arc::new(Absences::new(service, method, &nodes, topology.is_some())),
             nodes,
             topology,

@@ -194,10 +194,11 @@ impl MethodDefaults {
         let is_restricted = selector.is_some()
             || rare.is_some_and(|rare| rare.version.is_some())
             || options.routing().is_some();
+        let fallback_timeout = service.map_or(TIMEOUT_DEFAULT, ServiceInfo::fallback_timeout);
         let history = node.zip(method).map(|(node, method)| node.histories.get(method));
         Self {
             limits: CallTimeLimits::new(
-                timeout.or(defaults.timeout).unwrap_or(TIMEOUT_DEFAULT),
+                timeout.or(defaults.timeout).unwrap_or(fallback_timeout),
                 extensions.unwrap_or(EXTENSIONS_DEFAULT),
             ),
             has_explicit_timeout: timeout.is_some(),

@@ -20,8 +20,6 @@ use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use crate::call::routing::candidate::{Candidate, Providers};
 use crate::call::routing::race::{Attempts, InFlight, Race, State, Step};
 use crate::call::routing::route::Route;
-use crate::contract::info::sticky_key::StickyKey;
-use crate::contract::wire_keys::EXCLUSIVE_METADATA;
 
 const PING_TIMEOUT: Duration = Duration::from_millis(500);
 /// A rival that answers this late has probably lost a ping.
@@ -41,20 +39,6 @@ pub(crate) fn describe(mesh: &Mesh, index: usize, node: NodeId) -> Candidate {
         is_unreachable: peer.suspect,
         ..Candidate::new(index, node)
     }
-}
-
-/// The key that decides which provider of `method` owns `key`. An exclusive service places
-/// whole shards, so for it this is the hash of the key's shard. `node` is any provider, whose
-/// record shows whether the service is exclusive.
-pub(crate) fn placement_key(mesh: &Mesh, node: &NodeId, method: u64, key: StickyKey) -> StickyKey {
-    let is_exclusive = mesh.with_view(|view| {
-        let record = view.node(node).and_then(|node| node.record.as_deref());
-        record.into_iter().flat_map(|record| &record.services).any(|service| {
-            service.methods.iter().any(|info| info.id == method)
-                && service.metadata.get(EXCLUSIVE_METADATA).is_some()
-        })
-    });
-    if is_exclusive { key.of_part() } else { key }
 }
 
 /// A [`Race`], and what its current state waits for.

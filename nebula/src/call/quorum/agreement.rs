@@ -13,7 +13,6 @@ use std::time::Duration;
 use crate::call::error::CallError;
 use crate::call::reply::fanout_error::{QuorumError, brief};
 use crate::call::reply::{Coverage, Entry, NodeRef, Reply};
-use crate::contract::error::Error;
 
 /// The maximum number of groups, and of nodes per group, in a one-line message.
 const MAX_NAMES_IN_MESSAGE: usize = 3;
@@ -148,12 +147,6 @@ impl<T, E: fmt::Debug> fmt::Debug for AgreementError<T, E> {
 }
 
 impl<T, E: fmt::Debug + fmt::Display> std::error::Error for AgreementError<T, E> {}
-
-impl<T, E: fmt::Display> From<AgreementError<T, E>> for Error {
-    fn from(error: AgreementError<T, E>) -> Self {
-        Self::from_display(&error)
-    }
-}
 
 /// The state of `.agreed()`. The driver calls `add` with each result until `is_decided`, and then
 /// `finish`.

@@ -133,18 +133,7 @@ pub(crate) struct FanoutMachine<T, E> {
 }
 
 impl<T, E> FanoutMachine<T, E> {
-    /// Deduplicates the targets, keeping the first occurrence and the order. Targets are compared
-    /// by id and name, so a bridge counts once for each cluster that it leads to.
-    fn new(targets: impl Into<Arc<[NodeRef]>>, required: Option<usize>) -> Self {
-        let mut targets = targets.into();
-        // Providers are usually sorted, which proves them distinct.
-        if !targets.is_sorted_by(|a, b| a.id < b.id)
-            && !targets.is_sorted_by(|a, b| a.name < b.name)
-        {
-            let mut seen = std::collections::BTreeSet::new();
-            targets = targets.iter().filter(|node| seen.insert(*node)).cloned().collect();
-        }
-
+    fn new(targets: Arc<[NodeRef]>, required: Option<usize>) -> Self {
         let capacity = required.unwrap_or(0).min(targets.len());
         Self {
             positions: vec![Position::Pending; targets.len()],
@@ -184,12 +173,22 @@ impl<T, E> FanoutMachine<T, E> {
     }
 
     /// Waits for `required` successes. Fails if that is 0, or more than there are distinct targets,
-    /// whose number `why` receives.
+    /// whose number `why` receives. Targets are compared by id and name, so a bridge counts once for
+    /// each cluster that it leads to.
     pub(crate) fn quorum(
         targets: impl Into<Arc<[NodeRef]>>,
         required: usize,
         why: impl FnOnce(usize) -> CandidateReport,
     ) -> Result<Self, QuorumError<T, E>> {
+        // Providers are usually sorted, which proves them distinct.
+        let mut targets = targets.into();
+        if !targets.is_sorted_by(|a, b| a.id < b.id)
+            && !targets.is_sorted_by(|a, b| a.name < b.name)
+        {
+            let mut seen = std::collections::BTreeSet::new();
+            targets = targets.iter().filter(|node| seen.insert(*node)).cloned().collect();
+        }
+
         let machine = Self::new(targets, Some(required));
         if (1..=machine.outstanding).contains(&required) {
             Ok(machine)

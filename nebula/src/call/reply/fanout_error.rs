@@ -16,10 +16,9 @@ use crate::call::error::attempt::{Executed, Outcome};
 use crate::call::error::candidate_report::CandidateReport;
 use crate::call::reply::{Entry, NodeRef, Replies};
 use crate::cluster::TopologyHash;
-use crate::contract::error::Error;
 
 /// The maximum number of nodes listed in the one-line message.
-const MAX_NAMES_IN_MESSAGE: usize = 3;
+pub(crate) const MAX_NAMES_IN_MESSAGE: usize = 3;
 
 /// The reason why a quorum was not reached.
 #[derive(Clone)]
@@ -102,12 +101,6 @@ impl<T, E: fmt::Debug> fmt::Debug for QuorumError<T, E> {
 
 impl<T, E: fmt::Debug + fmt::Display> std::error::Error for QuorumError<T, E> {}
 
-impl<T, E: fmt::Display> From<QuorumError<T, E>> for Error {
-    fn from(error: QuorumError<T, E>) -> Self {
-        Self::from_display(&error)
-    }
-}
-
 /// The reason why a `first` call had no success.
 #[derive(Clone)]
 #[non_exhaustive]
@@ -143,12 +136,6 @@ impl<T, E: fmt::Debug> fmt::Debug for FirstError<T, E> {
 }
 
 impl<T, E: fmt::Debug + fmt::Display> std::error::Error for FirstError<T, E> {}
-
-impl<T, E: fmt::Display> From<FirstError<T, E>> for Error {
-    fn from(error: FirstError<T, E>) -> Self {
-        Self::from_display(&error)
-    }
-}
 
 /// Writes why a majority was rejected: one sentence naming a node per topology, and with `{:#}` one
 /// line per node.

@@ -11,7 +11,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use macula::identity::NodeId;
-use macula::rpc::{Field, Headers, MalformedField};
+use macula::rpc::Headers;
 use nebula_util::discard::Discard as _;
 
 use self::late::{LateResults, ReplyDecoder};
@@ -121,11 +121,6 @@ impl ReplyHeadersByNode {
         let (_, headers) = self.0.iter().find(|(id, _)| *id == node)?;
         (!headers.is_empty()).then_some(headers)
     }
-
-    /// The value of this field from each node that has sent it.
-    pub(crate) fn fields<F: Field>(&self) -> impl Iterator<Item = Result<F, MalformedField>> {
-        self.0.iter().filter_map(|(_, headers)| headers.checked_field().transpose())
-    }
 }
 
 impl<T, E> From<Reply<T>> for Entry<T, E> {
@@ -134,7 +129,9 @@ impl<T, E> From<Reply<T>> for Entry<T, E> {
     }
 }
 
-/// Exactly one entry for each node, in the order of the targets.
+/// Exactly one entry for each node, in the order of the targets. A call to all also has one for each
+/// [missing](Self::missing) member, with [`CallError::NoProvider`]. That comes last, and has the name
+/// `(unnamed)` if the member has never joined.
 ///
 /// A node that had not replied by the deadline has the entry [`CallError::Deadline`]. A node that
 /// was still outstanding when the result was decided has [`CallError::Cancelled`].
@@ -177,12 +174,16 @@ impl<T, E> Replies<T, E> {
         Self { entries, tally, coverage, reply_headers: ReplyHeadersByNode::default() }
     }
 
+    pub(crate) fn push(&mut self, entry: Entry<T, E>) {
+        self.entries.push(entry);
+    }
+
     /// The number of entries.
     pub fn len(&self) -> usize {
         self.entries.len()
     }
 
-    /// Whether no node was called.
+    /// Whether there is no entry.
     pub fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }
@@ -212,7 +213,7 @@ impl<T, E> Replies<T, E> {
 
     /// The sorted names of the nodes that should have been called, but were not eligible:
     ///
-    /// - members of the [replica set](crate::Call::among), which also have an entry;
+    /// - members of the [replica set](crate::Call::among);
     /// - nodes that the selector names;
     /// - matching nodes in the topology of this node, or else of the providers, unless they are
     ///   known to have another role;
@@ -226,7 +227,8 @@ impl<T, E> Replies<T, E> {
     /// A live replica that only this call's or this method's selector excludes is not missing,
     /// because it may be in another zone. So select the replicas in `#[service(on = "..")]`.
     ///
-    /// `all` omits most absent providers that [resynchronize](crate::plugin::Plugin::resync).
+    /// `all` and `rolling` list a provider that [resynchronizes](crate::plugin::Plugin::resync) only
+    /// while it may hold its lease.
     ///
     /// Empty for nodes that a closure picked. Unreachable clusters count only in
     /// [`total`](Self::total).
@@ -253,13 +255,10 @@ impl<T, E> Replies<T, E> {
     /// ```
     pub fn is_complete(&self) -> bool {
         let are_accepted = self.tally.is_none_or(|tally| tally.successes >= self.len());
-        self.all_ok() && are_accepted && self.len() >= self.total() && self.missing().is_empty()
-    }
-
-    /// Whether every entry is a success. Unlike [`is_complete`](Self::is_complete), this ignores
-    /// nodes without an entry.
-    pub fn all_ok(&self) -> bool {
-        self.iter().all(|entry| entry.result.is_ok())
+        self.failures().next().is_none()
+            && are_accepted
+            && self.len() >= self.total()
+            && self.missing().is_empty()
     }
 
     /// Looks up a node's entry by its full name (`db@h1`), or else by the part before the `@` if
@@ -437,7 +436,7 @@ pub(crate) mod tests {
             vec![entry("a@x", Ok(1)), entry("b@x", Err(silent.clone())), entry("c@x", Ok(3))],
             None,
         );
-        assert_eq!((replies.len(), replies.is_empty(), replies.all_ok()), (3, false, false));
+        assert_eq!((replies.len(), replies.is_empty(), replies.is_complete()), (3, false, false));
         assert_eq!(replies.ok().collect::<Vec<_>>(), [&1, &3]);
         let failed: Vec<_> = replies.failures().map(|(n, e)| (n.to_string(), e.clone())).collect();
         assert_eq!(failed, [("b@x".to_owned(), silent)]);
@@ -456,6 +455,6 @@ pub(crate) mod tests {
         assert_eq!(get("db@y"), Some(2));
         assert_eq!(get("web"), Some(3));
         assert_eq!((get("db"), get("x"), get("we")), (None, None, None));
-        assert!(replies.all_ok());
+        assert!(replies.is_complete());
     }
 }

@@ -26,7 +26,7 @@ use crate::contract::info::sticky_key::StickyKey;
 const SAMPLING_THRESHOLD: usize = 16;
 const SAMPLE_SIZE: usize = 8;
 /// The number of top-ranked reachable nodes that a keyed call tries in each round.
-pub(crate) const KEY_CANDIDATES: usize = 3;
+const KEY_CANDIDATES: usize = 3;
 
 /// Yields each candidate of a round once. All calls within a round must pass the same providers.
 pub(crate) struct Route {
@@ -324,8 +324,8 @@ fn get_or_init_random<'a>(
 /// The order of a keyed call: the key's top-ranked reachable nodes, then the unreachable nodes that
 /// rank above them. There is no health stage, because only one node hosts the actor.
 ///
-/// The top-ranked nodes may all be draining, and still be listed because their methods wait for
-/// this call. So each retry also tries the next few of the other nodes, in rotation.
+/// The top-ranked nodes may all be listed without holding the lease. So each retry also tries the next
+/// few of the other nodes, in rotation.
 fn rank_by_key(
     providers: &impl Providers,
     key: StickyKey,
@@ -334,9 +334,7 @@ fn rank_by_key(
     let has_rules = providers.has_rules();
     let preference = |index| has_rules.then(|| providers.describe(index).preference);
     let mut indices = Vec::from_iter(0..providers.count());
-    indices.sort_by_cached_key(|&index| {
-        (preference(index), balance::rendezvous(key, providers.id(index)))
-    });
+    indices.sort_by_cached_key(|&index| (preference(index), key.rank(&providers.id(index))));
 
     let mut all = indices.into_iter().map(|index| providers.describe(index)).peekable();
     let unreachable_above =

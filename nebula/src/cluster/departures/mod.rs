@@ -4,5 +4,6 @@
 //! table itself is in `logic/departures.rs`.
 
 mod file;
+pub(super) mod namesakes;
 pub(crate) mod recorder;
 mod sync;

@@ -13,10 +13,11 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use futures_util::FutureExt as _;
-use macula::directory::standing::ResyncPhase;
+use macula::directory::standing::service_hash;
 use macula::directory::{NodeRecord, NodeStatus, View};
 use macula::identity::NodeId;
 use macula::{IncidentKind, Mesh};
+use nebula_util::task;
 use tokio::sync::watch;
 
 use super::file::{departures_path, persist_departures, read_departures};
@@ -70,7 +71,7 @@ impl DepartureRecorder {
         let (digest, changes) = watch::channel(live.departures.lock().digest_with_expired());
         if let Some(path) = path {
             let persist = persist_departures(path, Arc::clone(&live), mesh.clone(), changes);
-            tokio::spawn(persist.boxed());
+            task::spawn(persist.boxed());
         }
 
         Self {
@@ -120,6 +121,9 @@ impl DepartureRecorder {
         let occupants = self.live.occupants(mesh, now);
         let mut table = self.live.departures.lock();
         table.mark_revoked(&revoked);
+        if !Arc::ptr_eq(&self.live.recorded_view.load(), &view) {
+            self.live.namesakes.refresh(mesh, &view, &table);
+        }
 
         // A newcomer is tracked until it replaces a lost node, departs, or has run for too long.
         self.newcomers.retain(|(id, joined_at)| {
@@ -136,6 +140,7 @@ impl DepartureRecorder {
             Vec::from_iter(view.nodes().iter().filter_map(|node| node.record.as_deref()));
         returned.retain(|live| table.get(&live.name).is_some_and(|d| !d.is_restarting_as(live)));
         table.prune(returned.iter().map(|record| &*record.name), now);
+        table.prune_namesakes(|id| view.node(id).is_some());
 
         let has_released = table.release_resyncing(|service| serves_freely(&view, service), now);
         let have_seats_changed = self.seats.update(&mut table, &occupants, now);
@@ -163,7 +168,10 @@ impl DepartureRecorder {
             let record = view.node(&node.id()).and_then(|node| node.record.as_deref());
             let membership = record.map(|record| self.live.membership(record)).unwrap_or_default();
             if !record.is_some_and(|record| self.is_failed_restart(record)) {
-                departed.push(Departure { membership, ..Departure::new(&node, has_left) });
+                let mut departure = Departure { membership, ..Departure::new(&node, has_left) };
+                let own_name = self.live.namesakes.name_if_lost(node.name(), node.id());
+                departure.name = own_name.filter(|_| !has_left).unwrap_or(departure.name);
+                departed.push(departure);
             }
             if has_left {
                 record_incident(mesh, IncidentKind::Left, &node);
@@ -190,6 +198,7 @@ impl DepartureRecorder {
             // If the node has restarted, its departure must be recorded before its arrival.
             self.resolve_unconfirmed_departures(mesh, |departed, _| departed.name() == node.name());
             record_incident(mesh, IncidentKind::Came, &node);
+            self.live.departures.lock().replace_namesake(node.name(), node.id());
             if self.newcomers.len() < MAX_NEWCOMERS
                 && !self.live.departures.lock().contains(node.name())
                 && previous.by_name(node.name()).is_none()
@@ -223,7 +232,9 @@ impl DepartureRecorder {
 /// Whether a provider serves this resynchronizing service, and has no topology that expects others.
 fn serves_freely(view: &View, service: u64) -> bool {
     view.nodes().iter().filter_map(|node| node.record.as_deref()).any(|record| {
-        record.topology.is_none() && record.resync_phase(service) == Some(ResyncPhase::Serving)
+        record.topology.is_none()
+            && record.resyncs(service)
+            && record.services.iter().any(|served| service_hash(&served.name) == service)
     })
 }
 

@@ -20,6 +20,7 @@ use futures_util::{FutureExt as _, StreamExt as _};
 use macula::Mesh;
 use macula::identity::NodeId;
 use nebula_util::backoff::Backoff;
+use nebula_util::task;
 use tokio::time::{Instant, timeout};
 
 use crate::cluster::NodeInfo;
@@ -111,7 +112,7 @@ impl DepartureSync {
                 rest.await;
             }
         };
-        tokio::spawn(fetch.boxed());
+        task::spawn(fetch.boxed());
     }
 
     /// Call every second. Merges the table of a peer whose digest differs, since the peer may have
@@ -164,7 +165,7 @@ impl DepartureSync {
                 );
             }
         });
-        tokio::spawn(sync.boxed());
+        task::spawn(sync.boxed());
     }
 
     /// Counts the consecutive rounds in which all peers have the local digest. After enough of them

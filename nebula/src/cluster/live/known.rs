@@ -63,6 +63,18 @@ impl LiveCluster {
             }
         }
 
+        // The same for those that have a namesake, which `seen` cannot tell from them.
+        let vanished = recorded.nodes().iter().filter(|node| view.node(&node.id).is_none());
+        for record in vanished.filter_map(|node| node.record.as_deref()) {
+            if let Some(name) = self.namesakes.name_if_lost(&record.name, record.node)
+                && mesh.record(&record.node).is_none_or(|last| !last.announces_shutdown())
+                && started_services(record).contains(&hash)
+            {
+                let lost = Relation::Member(MemberState::Lost);
+                known.push(KnownNode { name, ..declared_by(record, hash, lost) });
+            }
+        }
+
         // A group with no live or lost member would vanish from the total. So the member that
         // departed last still declares the group's count, unless an operator has forgotten it. The
         // candidates are ordered latest first, starting with the nodes that have no departure yet.
@@ -165,8 +177,8 @@ fn declared_by(record: &NodeRecord, service: u64, relation: Relation) -> KnownNo
     let replicas = standing.map_or(0, |standing| standing.replicas);
     let group = record.replica_group().filter(|_| replicas > 0);
     let node = KnownNode::new(&record.name, record.tags.clone(), relation);
-    let resync = record.resync_phase(service);
-    KnownNode { replicas, group: group.map(str::to_owned), resync, ..node }
+    let resyncs = record.resyncs(service);
+    KnownNode { replicas, group: group.map(str::to_owned), resyncs, ..node }
 }
 
 /// How a node in the view relates to the service. If its record does not mention the service, its

@@ -123,7 +123,7 @@ fn listed_services(record: &NodeRecord) -> BTreeSet<u64> {
 
 fn resyncing_services(record: &NodeRecord) -> impl Iterator<Item = u64> {
     let listed = listed_services(record).into_iter();
-    listed.filter(|service| record.resync_phase(*service).is_some())
+    listed.filter(|service| record.resyncs(*service))
 }
 
 impl LiveCluster {

@@ -54,7 +54,8 @@ const MAX_SCRIPT_UPTIME: Duration = Duration::from_secs(60);
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct Departure {
-    /// The node's name.
+    /// The node's name. If it was lost while another node had the same name, the start of its id
+    /// follows, as in `cache@1a2b3c4d`.
     pub name: String,
     /// The node's id.
     pub id: NodeId,
@@ -174,6 +175,12 @@ impl Departure {
     }
 }
 
+/// The name under which a lost node is listed if another node with its name has run beside it, such
+/// as `cache@1a2b3c4d`. A selector with the short name still matches it.
+pub(crate) fn qualified_name(name: &str, id: NodeId) -> String {
+    format!("{name}{}{}", if name.contains('@') { '-' } else { '@' }, id.short())
+}
+
 fn application_services(node: &NodeInfo) -> impl Iterator<Item = &str> {
     node.services().filter(|name| !is_internal_service(name))
 }
@@ -251,6 +258,31 @@ impl DepartureTable {
         }
     }
 
+    /// Removes the lost namesakes that have returned.
+    pub(crate) fn prune_namesakes(&mut self, is_live: impl Fn(&NodeId) -> bool) {
+        self.by_name.retain(|name, (departure, _)| {
+            !(is_live(&departure.id) && name.ends_with(&departure.id.short().to_string()))
+        });
+    }
+
+    /// A lost node that had a namesake, and is still expected back.
+    pub(crate) fn lost_namesake(&self, name: &str) -> Option<&Departure> {
+        self.iter().find(|departure| {
+            departure.may_still_run()
+                && departure.name.starts_with(name)
+                && departure.name == qualified_name(name, departure.id)
+        })
+    }
+
+    /// Lets a node that has just joined replace one lost node with its name, unless it is one itself.
+    pub(crate) fn replace_namesake(&mut self, name: &str, id: NodeId) {
+        if !self.contains(&qualified_name(name, id))
+            && let Some(lost) = self.lost_namesake(name).map(|departure| departure.name.clone())
+        {
+            self.forget(&lost);
+        }
+    }
+
     pub(crate) fn contains(&self, name: &str) -> bool {
         self.by_name.contains_key(name)
     }
@@ -271,8 +303,10 @@ impl DepartureTable {
     /// Marks a departure as graceful when the node's final record arrives late and shows that it
     /// shut down.
     pub(crate) fn mark_graceful(&mut self, name: &str, id: NodeId) {
-        if let Some((departure, _)) = self.by_name.get_mut(name) {
-            departure.has_left |= departure.id == id;
+        for name in [name, &qualified_name(name, id)] {
+            if let Some((departure, _)) = self.by_name.get_mut(name) {
+                departure.has_left |= departure.id == id;
+            }
         }
     }
 

@@ -3,11 +3,11 @@
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 pub(crate) mod conflict;
-pub(crate) mod contact;
 pub(crate) mod contract_conflict;
 pub(crate) mod departures;
 pub(crate) mod gauges;
 pub(crate) mod names;
+pub(crate) mod rejoin;
 pub(crate) mod roster;
 pub(crate) mod runtime;
 pub(crate) mod snapshot;

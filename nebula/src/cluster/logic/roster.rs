@@ -26,7 +26,6 @@ mod absences;
 mod nodes;
 #[cfg(test)]
 mod tests;
-mod witnesses;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -38,7 +37,6 @@ use macula_selector::{
 pub(crate) use self::absences::Absences;
 pub use self::nodes::MemberState;
 pub(crate) use self::nodes::{Groups, KnownNode, Relation};
-pub(crate) use self::witnesses::{ProviderList, Witnessed};
 use super::snapshot::NodeRef;
 use super::topology::Topology;
 
@@ -72,8 +70,9 @@ pub(crate) struct Roster {
     pub(crate) missing: Arc<[String]>,
     /// The vacancies for which `missing` has no name.
     pub(crate) unnamed: usize,
-    /// Set if a provider resynchronizes. It applies only to a call to all.
-    pub(crate) witnessed: Option<Witnessed>,
+    /// Set if a member resynchronizes: the missing nodes that a call to all must reach even if they
+    /// hold no lease.
+    pub(crate) required: Option<Vec<String>>,
 }
 
 /// What defines the total of a roster.
@@ -246,6 +245,18 @@ impl<'a> Census<'a> {
         vacancies
     }
 
+    fn required(&self, missing: &BTreeSet<&str>) -> Option<Vec<String>> {
+        // A member that a topology, the selector or a replica count demands is never excused.
+        let is_excused = |name: &str| {
+            self.by_name.get(name).is_some_and(|node| node.resyncs)
+                && !self.declared.contains(name)
+                && self.counts.get(&self.group_of(name)).is_none_or(|count| *count == 0)
+        };
+        let required = missing.iter().filter(|name| !is_excused(name));
+        let resyncs = self.input.known.iter().any(|node| node.resyncs);
+        resyncs.then(|| required.map(|name| (*name).to_owned()).collect())
+    }
+
     fn into_roster(self) -> Roster {
         let providers = self.input.providers.iter();
         let live = BTreeSet::from_iter(providers.clone().map(|node| &*node.name));
@@ -280,7 +291,7 @@ impl<'a> Census<'a> {
             replicas: self.counts.values().sum(),
             groups: self.counts.keys().flatten().map(|tag| (*tag).to_owned()).collect(),
             basis: self.basis,
-            witnessed: Witnessed::new(&self, &missing),
+            required: self.required(&missing),
             missing: missing.into_iter().map(str::to_owned).collect(),
             unnamed: unnamed.values().sum(),
         }

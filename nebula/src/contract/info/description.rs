@@ -15,7 +15,6 @@ use nebula_util::text::Safe;
 use serde::{Deserialize, Serialize};
 
 use super::{MethodInfo, ServiceInfo};
-use crate::contract::info::limits::TIMEOUT_DEFAULT;
 #[cfg(feature = "json")]
 use crate::contract::info::schemas::MethodSchemas;
 
@@ -113,7 +112,7 @@ fn describe(service: &ServiceInfo, method: &MethodInfo) -> MethodDescription {
         returns: source.returns.to_owned(),
         error: source.error.map(str::to_owned),
         idempotent: method.is_idempotent(),
-        timeout: timeout.unwrap_or(TIMEOUT_DEFAULT),
+        timeout: timeout.unwrap_or(service.fallback_timeout()),
         idle: method.idle_timeout(),
         selector: service.default_selector(method),
         takes_stream: method.takes_a_stream(),

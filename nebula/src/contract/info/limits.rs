@@ -10,6 +10,8 @@ pub(crate) const TIMEOUT_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// The default timeout of a call.
 pub(crate) const TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
+/// The same for a call to an actor, whose key has no host for about 10 s after a crash.
+pub(crate) const KEYED_TIMEOUT_DEFAULT: Duration = Duration::from_secs(15);
 
 /// The default number of times that a call may be extended.
 pub(crate) const EXTENSIONS_DEFAULT: u32 = 10;

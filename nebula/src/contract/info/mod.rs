@@ -308,6 +308,12 @@ impl ServiceInfo {
         self.leaves
     }
 
+    /// The timeout of a call for which neither an attribute nor the caller sets one.
+    pub(crate) fn fallback_timeout(&self) -> Duration {
+        let may_fail_over = self.is_keyed() && self.is_global();
+        if may_fail_over { limits::KEYED_TIMEOUT_DEFAULT } else { limits::TIMEOUT_DEFAULT }
+    }
+
     /// Whether the service runs on one node of the cluster at a time.
     pub(crate) const fn is_singleton(&self) -> bool {
         self.singleton

@@ -8,6 +8,7 @@
 //! The hashes are FNV-1a with the finalizer of SplitMix64. They are not secure against attackers
 //! who choose keys or node ids.
 
+use std::cmp::Reverse;
 use std::hash::{Hash, Hasher};
 
 use macula::identity::NodeId;
@@ -18,10 +19,6 @@ use nebula_util::fnv::{FNV_OFFSET, fnv1a};
 pub struct StickyKey(u64);
 
 impl StickyKey {
-    /// The number of shards into which an [exclusive](crate::Service::exclusive) service divides
-    /// its keys.
-    pub(crate) const PARTS: usize = 64;
-
     /// The hash of a key, as for [`Policy::sticky`](crate::nodes::Policy::sticky).
     pub(crate) fn of(key: &(impl Hash + ?Sized)) -> Self {
         let mut hasher = StableHasher(FNV_OFFSET);
@@ -38,15 +35,9 @@ impl StickyKey {
         Self(hash)
     }
 
-    /// The shard index of the key, below [`PARTS`](Self::PARTS).
-    pub(crate) fn part(self) -> usize {
-        (self.0 % Self::PARTS as u64) as usize
-    }
-
-    /// The hash that all keys of this key's shard share.
-    #[must_use]
-    pub(crate) fn of_part(self) -> Self {
-        Self(mix(self.part() as u64))
+    /// Sorts the node that is assigned this key first.
+    pub(crate) fn rank(self, node: &NodeId) -> (Reverse<u64>, NodeId) {
+        (Reverse(self.weight(node)), *node)
     }
 
     /// The weight of a node for this key. The key is assigned to the node with the highest weight,

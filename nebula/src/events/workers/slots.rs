@@ -15,6 +15,7 @@ use futures_util::future::BoxFuture;
 use macula::identity::NodeId;
 use nebula_util::discard::Discard as _;
 use nebula_util::sync::Mutex;
+use nebula_util::task;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -104,7 +105,7 @@ impl WorkerSlots {
         let expires_at = Instant::now() + RESERVATION_TIMEOUT;
         slots.reservations.lock().insert(publisher, (expires_at, permit));
         // A reserved slot needs the watchdog too. It is released if the publisher does not use it.
-        tokio::spawn(
+        task::spawn(
             async move {
                 slots.detect_stall().await;
                 sleep_until(expires_at).await;

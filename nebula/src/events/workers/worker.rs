@@ -23,6 +23,7 @@ use nebula_util::cancel::SpawnOnDrop;
 use nebula_util::discard::Discard as _;
 use nebula_util::panics::panicked;
 use nebula_util::sync::Mutex;
+use nebula_util::task;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::Instrument as _;
 
@@ -312,7 +313,7 @@ impl WorkerService {
     /// Runs a handler, and acknowledges its event if it returns.
     async fn run(&self, cx: &Context, slot: WorkerSlot, handler: HandlerFuture) -> HandleReply {
         // Spawned, so that the handler is not aborted if the publisher leaves.
-        let task = tokio::spawn(self.unfinished.supervise(slot.run(handler)).boxed());
+        let task = task::spawn(self.unfinished.supervise(slot.run(handler)).boxed());
 
         match task.await.ok().flatten() {
             Some(Ok(())) => HandleReply::Done,

@@ -24,7 +24,7 @@ use crate::cluster::Selector;
 use crate::cluster::{VersionRequirement, short_name};
 use crate::contract::info::is_internal_service;
 use crate::contract::info::method::SignatureKey;
-use crate::contract::wire_keys::{CLUSTERS_METADATA, EXCLUSIVE_METADATA};
+use crate::contract::wire_keys::CLUSTERS_METADATA;
 
 const CLOCK_TTL: Duration = Duration::from_secs(60);
 const CLOCK_TIMEOUT: Duration = Duration::from_secs(1);
@@ -265,7 +265,6 @@ impl<'a> Matcher<'a> {
         } else if let Some(reason) = version_mismatch {
             reason
         } else if let Some(method) = best.or_else(|| methods().find(|_| signatures.is_empty())) {
-            listing.is_exclusive |= service.metadata.get(EXCLUSIVE_METADATA).is_some();
             return Some(method);
         } else {
             listing.missing.insert(record.name.clone());

@@ -103,8 +103,6 @@ pub(crate) struct Listing {
     pub(crate) nodes: Vec<Listed>,
     /// More nodes match than the limit allows.
     pub(crate) is_truncated: bool,
-    /// The service is keyed and exclusive.
-    pub(crate) is_exclusive: bool,
     /// Why some matching nodes are not listed, by name.
     pub(crate) reasons: BTreeMap<String, String>,
     /// Nodes that have the service but cannot take the call, and hubs that were lost long ago.

@@ -3,12 +3,11 @@
 //! A *claim* is a request for a lock, whether it waits or holds the lock, and its *ticket* is its
 //! number on this node. `renewal.rs` keeps a session open while there are claims.
 
-mod clock;
 mod lease;
 mod limits;
 mod renewal;
 pub(super) mod standby;
-mod voters;
+pub(super) mod voters;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -22,13 +21,13 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use self::clock::LeaseClock;
 use self::lease::Lease;
 use self::limits::RejectionLog;
 use self::standby::Standby;
 use self::voters::VoterClient;
 use super::LockError;
 use super::contract::{Claim, LEASE_DURATION, SessionId};
+use crate::lease::clock::LeaseClock;
 use crate::node::Node;
 use crate::node::support::spawn;
 use crate::observe::meter::locks::LockMeters;
@@ -38,9 +37,6 @@ use crate::observe::meter::locks::LockMeters;
 pub(super) enum LockPurpose {
     /// A request through `Node::lock`.
     Lock,
-    /// The shard of an exclusive keyed service.
-    #[cfg(feature = "actors")]
-    Shard,
     /// A periodic job.
     Job,
     /// A singleton service. If it is global, the access policy must let this node serve it.
@@ -51,8 +47,6 @@ impl fmt::Display for LockPurpose {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Lock => "lock request",
-            #[cfg(feature = "actors")]
-            Self::Shard => "shard",
             Self::Job => "periodic job",
             Self::Singleton { .. } => "singleton",
         })

@@ -17,6 +17,7 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use nebula_util::discard::Discard as _;
 use nebula_util::sync::Mutex;
+use nebula_util::task;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -94,7 +95,7 @@ impl LockManager {
                     // background, so that it does not delay the next session.
                     let max_wait = if is_open { CLOSE_TIMEOUT } else { 2 * EXPIRES_AFTER };
                     let closed =
-                        tokio::spawn(Arc::clone(&self).close_session(session.id, max_wait).boxed());
+                        task::spawn(Arc::clone(&self).close_session(session.id, max_wait).boxed());
                     if is_open {
                         closed.await.discard("the runtime has stopped, so the session expires");
                     }
@@ -269,7 +270,7 @@ impl LockManager {
                     manager.release(Claim { session, ticket }, &name).await;
                 }
             };
-            tokio::spawn(release.boxed());
+            task::spawn(release.boxed());
         }
     }
 }

@@ -28,7 +28,7 @@ pub(crate) fn spawn<T: Send + 'static>(
     node: &Node,
     task: impl Future<Output = T> + Send + 'static,
 ) -> JoinHandle<T> {
-    node.runtime().spawn(task.boxed())
+    node.runtime().spawn(node.calling_node().process.own(task).boxed())
 }
 
 /// Runs `work` in a task on the node's runtime, so it always runs to completion and can be awaited

@@ -12,6 +12,7 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use futures_util::future::join;
 use nebula_util::discard::Discard as _;
+use nebula_util::task;
 use tokio::sync::OwnedMutexGuard;
 
 use super::installed_plugin::InstalledPlugin;
@@ -132,7 +133,7 @@ impl Instance {
             // The calls of the obsolete plugins may be waiting for that handler, directly or
             // through other calls. To avoid a deadlock, the retirement runs in the background.
             self.release_handler(&requester);
-            tokio::spawn(retired);
+            task::spawn(retired);
             self.recheck_readiness().await;
         } else {
             join(retired, self.recheck_readiness()).await;
@@ -164,7 +165,7 @@ impl Instance {
         reporter: &FailureReporter,
     ) -> Result<(), String> {
         if entry.has(Hooks::RESYNC) {
-            self.invalidate_state();
+            self.prepare_resync().await?;
         }
         let started = entry.start(self.hook_scope(), self.start_timeout, reporter).await;
         if self.is_removed() {

@@ -424,7 +424,9 @@ impl ServiceHandle {
         // `handler` registers it until this future ends: see `retire.rs`.
         let handler = self.instance.register_handler();
         let requester = handler.as_ref().map_or_else(Requester::new, Arc::downgrade);
-        match tokio::spawn(change(Arc::clone(&self.instance), requester).boxed()).await {
+        let process = self.instance.node.upgrade().map(|node| node.process.clone());
+        let change = process.unwrap_or_default().own(change(Arc::clone(&self.instance), requester));
+        match tokio::spawn(change.boxed()).await {
             Ok(result) => result,
             Err(error) => match error.try_into_panic() {
                 // Plugins can panic in their metadata methods, and values in their destructors.

@@ -42,19 +42,21 @@ impl Service {
         node: &Arc<ServingNode>,
     ) -> BoxFuture<'_, Result<ServiceHandle, ServiceError>> {
         Box::pin(async move {
-            let handle = self.launch(node)?;
+            let handle = node.process.enter(|| self.launch(node))?;
             // A task, so that a failed service is removed even if the caller drops this future.
             let starting = tokio::spawn(
-                async move {
-                    match handle.started().await {
-                        Ok(()) => Ok(handle),
-                        Err(error) => {
-                            handle.stop().await.discard("the start error is returned");
-                            Err(error.without_retry())
+                node.process.own(
+                    async move {
+                        match handle.started().await {
+                            Ok(()) => Ok(handle),
+                            Err(error) => {
+                                handle.stop().await.discard("the start error is returned");
+                                Err(error.without_retry())
+                            }
                         }
                     }
-                }
-                .boxed(),
+                    .boxed(),
+                ),
             );
             starting.await.unwrap_or_else(|_| Err(LifecycleError::Stopped.into()))
         })
@@ -233,11 +235,13 @@ impl Service {
         let defaults =
             ServiceInstance::from_contract(info, node.mesh.id(), node.mesh.name(), started);
         let metadata = self.metadata.clone();
-        Arc::new(Instance {
+        Arc::new_cyclic(|this| Instance {
+            this: this.clone(),
             name: Arc::clone(&name),
             instance_info: ServiceInstance { version, metadata, ..defaults },
             node: Arc::downgrade(node),
             global: info.is_global(),
+            is_open_to_leaves: self.is_open_to_leaves,
             slot: node.slots.slot(&name),
             config,
             extensions: Arc::default(),
@@ -250,7 +254,7 @@ impl Service {
             waiting_handlers: Mutex::default(),
             removed: AtomicBool::new(false),
             needs_readiness_check: AtomicBool::new(false),
-            is_withdrawal_pending: Mutex::new(false),
+            listing_lock: Mutex::default(),
             aborted_streams: AtomicUsize::new(0),
             resync: Mutex::default(),
         })

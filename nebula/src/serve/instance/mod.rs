@@ -27,7 +27,7 @@ mod readiness;
 mod reconfigure;
 pub(crate) mod resync;
 mod retire;
-pub(crate) mod withdrawal;
+mod withdrawal;
 
 use std::any::Any;
 use std::fmt;
@@ -64,9 +64,11 @@ pub(crate) struct Instance {
     name: Arc<str>,
     /// The data for [`ServiceHandle::info`], except the status.
     instance_info: ServiceInstance,
+    this: Weak<Self>,
     node: Weak<ServingNode>,
     /// Whether the service is advertised in the cluster.
     global: bool,
+    is_open_to_leaves: bool,
     /// The node's slot through which calls reach the service.
     slot: Arc<ServiceSlot>,
     config: ConfigCell,
@@ -89,12 +91,12 @@ pub(crate) struct Instance {
     removed: AtomicBool,
     /// There are started plugins whose readiness has not been checked.
     needs_readiness_check: AtomicBool,
-    /// A withdrawal has begun, but the service is still listed. Locked while the listing changes.
-    is_withdrawal_pending: Mutex<bool>,
+    /// Held while the service is advertised or withdrawn.
+    listing_lock: Mutex<()>,
     /// The number of streams that the latest stop has aborted, until a handle reports them.
     aborted_streams: AtomicUsize,
     /// Set while a plugin has the hook `resync`.
-    resync: Mutex<Option<resync::Resync>>,
+    resync: Mutex<Option<resync::ResyncTask>>,
 }
 
 /// The plugins of a service.
@@ -281,11 +283,10 @@ impl ManagedService for Instance {
         async move {
             self.wait_for_barrier().await;
             self.core().set_finishes_casts(false);
-            if self.is_closed_by_shutdown() || *self.is_withdrawal_pending.lock() {
+            if self.is_closed_by_shutdown() {
                 // The service may still be open for running work. If so, it has failed or its grace
                 // period has expired, so it closes now.
                 self.core().close();
-                self.continue_withdrawal();
             }
             self.abort_streams().await;
 
@@ -309,7 +310,7 @@ impl ManagedService for Instance {
     }
 
     fn withdraw(&self) {
-        self.begin_withdrawal();
+        self.close_and_withdraw();
     }
 
     fn changed(
@@ -356,12 +357,7 @@ impl ManagedService for Instance {
     }
 
     fn drained(&self, timeout: Duration) -> BoxFuture<'_, Vec<NotReady>> {
-        self.undrained(self.entries(), timeout)
-            .inspect(|_| {
-                // A service that has drained must not be listed.
-                self.continue_withdrawal();
-            })
-            .boxed()
+        self.undrained(self.entries(), timeout).boxed()
     }
 
     fn idle(&self) -> BoxFuture<'_, ()> {

@@ -1,87 +1,120 @@
 //! Runs the [`resync`](crate::plugin::Plugin::resync) hooks of a service, so that a provider that
 //! misses a call to all nodes never serves its old state.
 //!
-//! A *provider* is a node that runs the service. It has a *doubt* when a stall or a partition may
-//! have made it miss such a call. Other providers keep counting a lost provider until its *lease*
-//! expires. Each invalidation of the local state begins a new *epoch*, and the state is *fresh*
-//! once the hooks have succeeded in the current epoch. The service is *wanted* while nothing but a
-//! resynchronization keeps it from serving.
+//! A provider loads its state once its [lease](crate::lease) is open, and serves only in that
+//! tenure. A call to all must reach everyone in a holder's view. So a provider that it omits opens,
+//! and loads, after the call has begun.
 //!
-//! Each such service has two tasks: `watch_contact` detects doubts, and `keep_fresh` runs the
-//! protocol once per epoch.
+//! A provider that loads is a holder, and so blocks such calls. To bound that, it gives up its lease
+//! if the hooks fail or are slow, and tries them without it. Only once they have succeeded does it
+//! take the lease and load again, for about as long as that trial has taken.
 //!
-//! # Protocol
-//! A provider announces its [phase](ResyncPhase) in its record. To go from *idle* to *serving*, and
-//! after each [doubt](crate::cluster::logic::contact), it closes its
-//! [gate](crate::serve::admission::freshness), announces *loading*, waits until the other providers have that
-//! record, waits for its running calls, runs the hooks, and opens the gate unless a new doubt has
-//! arisen.
-//!
-//! A caller omits idle and lost providers, and sends a digest of the others. Each target is a
-//! *witness*: if it knows of other providers that load, serve or still hold a lease, it lists them in
-//! its reply, and the result is incomplete. So the caller's view needs no timing assumption, and the
-//! caller may be hidden, new or stalled.
-//!
-//! # Proof sketch
-//! Let the source of truth be written before a call whose result is complete. That call has a
-//! witness W. Take a provider P that did not run the method. The caller did not count P as loading
-//! or serving, since P would then have been a target or missing, so neither did W when the call
-//! arrived. For W, P was therefore one of these:
-//!
-//! 1. **Idle, stopping or unknown, and in contact.** P's gate is closed, and its next load begins
-//!    after W, or a provider that W lists, has its announcement, and so after the write.
-//! 2. **Lost, with an expired lease.** Either P has stalled, which its gate sees on the clock before
-//!    it admits a call, or P has lost W's side too. P doubts its state when the first node of that
-//!    side returns or calls, by the same bounds that W keeps. Then case 1 applies. A W that has started
-//!    since the loss takes the lease from the departures, which it fetches before it serves. If P
-//!    knew no provider on that side, it waits for the uptime of the node that returns, and ignores a
-//!    new process that has not served. W is not that process, and is itself case 3 if it appears.
-//! 3. **Unknown, behind a partition.** W's first record shows P that W has served, also if W is
-//!    loading again by then, which is a doubt.
-//!
-//! No method runs during a load, so a load cannot overwrite one: the call fails, and its result is
-//! incomplete.
-//!
-//! # Limits
-//! The hook's documentation has the limits and the timing assumptions.
+//! The service is *wanted* while nothing but a resynchronization keeps it from serving. Each change
+//! of that, and each invalidation of the state, begins a new *epoch*.
 
 use std::convert::Infallible;
-use std::sync::Arc;
+use std::future::pending;
+use std::mem::DropGuard;
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use macula::directory::standing::ResyncPhase;
-use macula::{IncidentKind, Mesh};
+use macula::IncidentKind;
 use nebula_util::backoff::Backoff;
 use nebula_util::discard::Discard as _;
-use tokio::task::JoinSet;
-use tokio::time::{sleep, sleep_until, timeout};
+use nebula_util::sync::Mutex;
+use nebula_util::task;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout};
+use tokio_util::task::AbortOnDropHandle;
 
 use super::installed_plugin::InstalledPlugin;
 use super::{Instance, any_has_hook};
-use crate::cluster::logic::contact::DETECTION_SKEW;
-use crate::serve::admission::freshness::{Freshness, Progress};
+use crate::lease::handle::{Lease, Purpose};
+use crate::lease::logic::view::Role;
+use crate::lease::tenure::Tenure;
+use crate::serve::admission::freshness::Freshness;
+use crate::serve::events::{Events, NodeEvent};
 use crate::serve::plugin::Hooks;
 use crate::serve::plugin::erased::HostedPlugin;
 use crate::serve::settings::SectionId;
 use crate::serve::supervisor::lifecycle::managed::{RESYNCHRONIZING, SERVICE};
 use crate::serve::supervisor::lifecycle::{Meanwhile, NotReady};
 
-/// The time in which a peer that has answered a ping lists this node and sees that it is loading.
-const SETTLE_TIME: Duration = Duration::from_secs(1);
-/// The pause between two rounds of pings to the witnesses.
-const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(250);
+/// How long untried hooks may block calls to all. A wait for the lease is reported after it, too.
+const PATIENCE: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(30));
 
-/// The state of a service that has the hook. Dropping it aborts its tasks.
-pub(super) struct Resync {
-    freshness: Arc<Freshness>,
-    _tasks: JoinSet<()>,
+/// An extension of a service: what to clear after its hooks, before it serves again. A plugin adds
+/// itself whenever it starts, even if that start is then rolled back.
+#[derive(Default)]
+pub(crate) struct ClearedByResync(Mutex<Vec<Weak<dyn Clear>>>);
+
+pub(crate) trait Clear: Send + Sync {
+    fn clear(self: Arc<Self>);
+}
+
+impl ClearedByResync {
+    #[cfg(feature = "plugins")]
+    pub(crate) fn add(&self, state: Weak<dyn Clear>) {
+        let mut states = self.0.lock();
+        states.retain(|other| other.strong_count() > 0 && !other.ptr_eq(&state));
+        states.push(state);
+    }
+
+    fn clear(&self) {
+        self.0.lock().iter().filter_map(Weak::upgrade).for_each(Clear::clear);
+    }
+}
+
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+struct Progress {
+    is_wanted: bool,
+    epoch: u64,
+    /// Whether the hooks have succeeded in this epoch.
+    is_fresh: bool,
+    /// Why they have not, if an attempt has failed or cannot begin.
+    failure: Option<String>,
+    /// Why the state was last discarded, unless it has never been loaded.
+    trigger: Option<String>,
+}
+
+/// The state of a service that has the hook.
+#[derive(Default)]
+struct Resync {
+    gate: Arc<Freshness>,
+    progress: watch::Sender<Progress>,
+    /// Set when the first such plugin starts, unless no other node can call the service.
+    lease: OnceLock<Lease>,
+}
+
+/// Dropping it aborts the task, and leaves the lease.
+pub(super) struct ResyncTask {
+    resync: Arc<Resync>,
+    _task: AbortOnDropHandle<Infallible>,
+}
+
+impl Drop for ResyncTask {
+    fn drop(&mut self) {
+        self.resync.lease.get().inspect(|lease| lease.close());
+    }
 }
 
 impl Instance {
-    fn freshness(&self) -> Option<Arc<Freshness>> {
-        self.resync.lock().as_ref().map(|resync| Arc::clone(&resync.freshness))
+    fn resync(&self) -> Option<Arc<Resync>> {
+        self.resync.lock().as_ref().map(|task| Arc::clone(&task.resync))
+    }
+
+    /// Creates the gate and its task, unless they exist.
+    fn begin_resync(self: &Arc<Self>) -> Arc<Resync> {
+        let mut task = self.resync.lock();
+        let task = task.get_or_insert_with(|| {
+            let resync = Arc::<Resync>::default();
+            let run = Arc::clone(self).keep_fresh(Arc::clone(&resync));
+            ResyncTask { resync, _task: AbortOnDropHandle::new(task::spawn(run.boxed())) }
+        });
+        Arc::clone(&task.resync)
     }
 
     /// Starts or stops the resynchronization for these plugins, and returns the gate that they need.
@@ -89,49 +122,99 @@ impl Instance {
         self: &Arc<Self>,
         entries: &[Arc<InstalledPlugin>],
     ) -> Option<HostedPlugin> {
-        let node = self.node.upgrade()?;
-        let mesh = node.mesh.clone();
-        if !any_has_hook(entries, &[Hooks::RESYNC]) || self.is_removed() {
-            if self.resync.lock().take().is_some() {
-                self.publish_phase(&mesh);
-            }
-            return None;
+        let mesh = self.node.upgrade()?.mesh.clone();
+        let resyncs = any_has_hook(entries, &[Hooks::RESYNC]) && !self.is_removed();
+        let resync = resyncs.then(|| self.begin_resync());
+        if !resyncs {
+            self.resync.lock().take();
         }
 
-        let mut resync = self.resync.lock();
-        let resync = resync.get_or_insert_with(|| {
-            let freshness = Arc::new(Freshness::new(&node, Arc::clone(&self.name)));
-            // Separate tasks, so that a busy hook does not look like a stall of the node.
-            let mut tasks = JoinSet::new();
-            tasks.spawn(Arc::clone(self).watch_contact(mesh.clone(), freshness.clone()).boxed());
-            tasks.spawn(Arc::clone(self).keep_fresh(mesh, freshness.clone()).boxed());
-            Resync { freshness, _tasks: tasks }
-        });
-        Some(HostedPlugin { plugin: resync.freshness.clone(), host: self.host(SectionId::Service) })
+        // A draining node has already withdrawn all its services.
+        if self.core().set_resyncs(resyncs) != resyncs {
+            self.core().set_stale(resyncs);
+            if let Some(Err(error)) = (!mesh.is_draining()).then(|| mesh.publish_replica_counts()) {
+                tracing::error!(
+                    target: "nebula::service::instance",
+                    service = %self.name,
+                    %error,
+                    "cannot announce the resynchronization of a service"
+                );
+            }
+        }
+        Some(HostedPlugin { plugin: resync?.gate.clone(), host: self.host(SectionId::Service) })
     }
 
-    /// Makes the hooks run before the next call.
-    pub(super) fn invalidate_state(&self) {
-        self.freshness().inspect(|freshness| freshness.update(Progress::invalidate));
+    /// Prepares the start of a plugin with the hook. Fails if the service cannot have its lease.
+    pub(super) async fn prepare_resync(&self) -> Result<(), String> {
+        let (Some(this), Some(node)) = (self.this.upgrade(), self.node.upgrade()) else {
+            return Ok(());
+        };
+        let resync = this.begin_resync();
+        if self.global && !node.mesh.is_hidden() && resync.lease.get().is_none() {
+            let lease = node.leases.open(Purpose::Resync, &self.name, None).await;
+            let lease = lease.map_err(|error| error.to_string())?;
+            lease.set_open_to_leaves(self.is_open_to_leaves);
+            resync.lease.get_or_init(|| lease);
+        }
+        self.invalidate(&resync, "a plugin has started", |_| true);
+        Ok(())
+    }
+
+    /// Begins a new epoch if `change` returns true, which closes the service immediately.
+    fn invalidate(
+        &self,
+        resync: &Resync,
+        trigger: &str,
+        change: impl FnOnce(&mut Progress) -> bool,
+    ) {
+        resync.progress.send_if_modified(|progress| {
+            if !change(progress) {
+                return false;
+            }
+            resync.gate.close();
+            self.core().set_stale(self.core().resyncs());
+            if std::mem::take(&mut progress.is_fresh) {
+                progress.trigger = Some(trigger.to_owned());
+            }
+            progress.epoch += 1;
+            progress.failure = None;
+            true
+        });
+    }
+
+    fn set_wanted(&self, resync: &Resync, is_wanted: bool) {
+        let change = |progress: &mut Progress| {
+            std::mem::replace(&mut progress.is_wanted, is_wanted) != is_wanted
+        };
+        self.invalidate(resync, "the service was paused, drained or not ready", change);
+    }
+
+    /// Whether the service may serve other nodes. Calls to all omit it otherwise.
+    fn may_serve(&self) -> bool {
+        self.status_cell.status().accepts_calls()
+            && !self.core().is_restricted_to_nested()
+            && self.node.upgrade().is_some_and(|node| !node.mesh.is_draining())
     }
 
     /// Invalidates the state when the service is withdrawn. If the state is not fresh, the pending
     /// load has caused the withdrawal, and must not start over.
     pub(super) fn invalidate_fresh_state(&self) {
-        if self.freshness().is_some_and(|freshness| freshness.progress().is_fresh) {
-            self.invalidate_state();
-        }
+        let Some(resync) = self.resync() else { return };
+        self.invalidate(&resync, "the service was paused, drained or not ready", |progress| {
+            progress.is_wanted &= !progress.is_fresh;
+            progress.is_fresh
+        });
     }
 
     /// Takes the result of the `ready` hooks, and marks the service as wanted only if all have
     /// passed. If they have but the state is not fresh, returns that as the reason to be not ready.
     pub(super) fn with_resync_readiness(&self, not_ready: Vec<NotReady>) -> Vec<NotReady> {
-        let Some(freshness) = self.freshness() else { return not_ready };
-        freshness.update(|progress| {
-            progress.is_wanted = not_ready.is_empty() && self.status_cell.status().accepts_calls();
-        });
+        let Some(resync) = self.resync().filter(|_| self.core().resyncs()) else {
+            return not_ready;
+        };
+        self.set_wanted(&resync, not_ready.is_empty() && self.may_serve());
 
-        let Progress { is_fresh, failure, .. } = freshness.progress();
+        let Progress { is_fresh, failure, .. } = resync.progress.borrow().clone();
         if is_fresh || !not_ready.is_empty() {
             return not_ready;
         }
@@ -140,115 +223,132 @@ impl Instance {
 
     /// Waits until the first resynchronization after the start has succeeded or failed once.
     pub(super) async fn first_resync(&self) {
-        let Some(mut progress) = self.freshness().map(|gate| gate.watch()) else { return };
-        let mut statuses = self.status_cell.watch();
-        let is_decided = |progress: &Progress| {
-            progress.phase() != ResyncPhase::Loading || progress.failure.is_some()
+        let Some(mut progress) = self.resync().map(|resync| resync.progress.subscribe()) else {
+            return;
         };
-        tokio::select! {
-            _ = progress.wait_for(is_decided).map(drop) => {}
-            _ = statuses.wait_for(|status| !status.accepts_calls()).map(drop) => {}
-        }
+        let is_decided = |progress: &Progress| {
+            !progress.is_wanted || progress.is_fresh || progress.failure.is_some()
+        };
+        progress.wait_for(is_decided).await.discard("the service has stopped");
+        self.refresh_readiness().await;
+    }
+
+    async fn refresh_readiness(&self) {
         self.lifecycle().refresh(Meanwhile::Unchanged).await.discard("the service has stopped");
-    }
-
-    /// Announces the current phase in the node's record, if it has changed.
-    fn publish_phase(&self, mesh: &Mesh) {
-        // Locked meanwhile, so that an older phase cannot replace a newer one.
-        let resync = self.resync.lock();
-        let phase = resync.as_ref().map(|resync| resync.freshness.progress().phase());
-        let has_changed = self.core().core().replace_resync_phase(phase) != phase;
-        drop(resync);
-
-        // A draining node has already withdrawn all its services.
-        if has_changed
-            && !mesh.is_draining()
-            && let Err(error) = mesh.publish_replica_counts()
-        {
-            tracing::error!(
-                target: "nebula::service::instance",
-                service = %self.name,
-                %error,
-                "cannot announce the resynchronization of a service"
-            );
-        }
-    }
-
-    /// Looks for doubts with each new view or status, and every second. `Freshness::update` does
-    /// the detection, before it applies its closure.
-    async fn watch_contact(self: Arc<Self>, mesh: Mesh, freshness: Arc<Freshness>) {
-        let mut views = mesh.watch_view();
-        let mut statuses = self.status_cell.watch();
-        loop {
-            freshness.update(|state| state.is_wanted &= self.status_cell.status().accepts_calls());
-            if let Some(failure) = freshness.progress().failure {
-                mesh.note_incident(IncidentKind::ServiceFailed, &self.name, &failure);
-            }
-            tokio::select! {
-                Ok(()) = views.changed() => {}
-                Ok(()) = statuses.changed() => {}
-                () = sleep_until(mesh.next_second()) => {}
-            }
-        }
     }
 
     /// Resynchronizes in each epoch in which the service is wanted. The next epoch cancels that.
-    async fn keep_fresh(self: Arc<Self>, mesh: Mesh, freshness: Arc<Freshness>) {
-        let mut changes = freshness.watch();
+    async fn keep_fresh(self: Arc<Self>, resync: Arc<Resync>) -> Infallible {
+        let mut changes = resync.progress.subscribe();
         loop {
-            let Progress { epoch, is_wanted, .. } = freshness.progress();
-            self.publish_phase(&mesh);
+            let Progress { epoch, is_wanted, .. } = *changes.borrow_and_update();
             tokio::select! {
                 biased;
                 _ = changes.wait_for(|progress| progress.epoch != epoch).map(drop) => {}
-                _ = self.resync_in(epoch, &mesh, &freshness), if is_wanted => {}
+                () = self.until_withdrawn(), if is_wanted => self.set_wanted(&resync, false),
+                trigger = self.load_and_serve(&resync, epoch), if is_wanted => {
+                    self.invalidate(&resync, &trigger, |_| true);
+                }
             }
         }
     }
 
-    /// Resynchronizes until the hooks succeed. Never returns, so that `keep_fresh` repeats it only
-    /// in the next epoch.
-    async fn resync_in(&self, epoch: u64, mesh: &Mesh, freshness: &Freshness) -> Infallible {
-        let report = |result: Result<(), String>| {
-            freshness.update(|progress| {
-                if progress.epoch == epoch {
-                    progress.is_fresh = result.is_ok();
-                    progress.failure = result.err();
-                }
-            });
+    async fn until_withdrawn(&self) {
+        let mut statuses = self.status_cell.watch();
+        while self.may_serve() {
+            timeout(PATIENCE, statuses.changed()).await.discard("a shutdown changes no status");
+        }
+    }
+
+    /// Loads the state and opens the gate. Returns why the state must be loaded again.
+    async fn load_and_serve(&self, resync: &Resync, epoch: u64) -> String {
+        let lease = resync.lease.get();
+        let _leave =
+            DropGuard::new(lease, |lease| lease.iter().for_each(|held| held.set_role(None)));
+        let mut events = self
+            .node
+            .upgrade()
+            .filter(|_| lease.is_none())
+            .map(|node| Events::new(&node.events, node.mesh.watch_member_changes()));
+        let fail = |reason: String| {
+            resync.progress.send_modify(|progress| progress.failure = Some(reason));
         };
 
         // The readiness check now fails. That withdraws the service, and asks its streams to end.
-        self.lifecycle().refresh(Meanwhile::Unchanged).await.discard("the service has stopped");
-
-        // Join before loading. If the other providers first saw this node when it already serves,
-        // they would have a doubt and resynchronize.
-        let mut joining = mesh.joining();
-        while !mesh.has_joined() {
-            if timeout(SETTLE_TIME, joining.changed()).await.is_err() {
-                report(Err("cannot resynchronize: the node has not joined its cluster".into()));
-            }
+        self.refresh_readiness().await;
+        // A call from before could store what it has read then. Each has a deadline.
+        while self.core().has_calls_without_streams() {
+            sleep(POLL_INTERVAL).await;
         }
+        let tenure = self.load(lease, &fail).await;
 
-        // As a witness, this node must also list providers that were lost before it started. It
-        // learns of their leases from its peers' tables of departures.
-        let inherit_leases = async {
-            while !freshness.request_departures() {
-                sleep(ANNOUNCE_INTERVAL).await;
+        self.extensions.get::<ClearedByResync>().inspect(|states| states.clear());
+        resync.progress.send_if_modified(|progress| {
+            if progress.epoch == epoch {
+                (progress.is_fresh, progress.failure) = (true, None);
+                resync.gate.open(tenure.clone());
+                self.core().set_stale(false);
+                if let Some((trigger, node)) = progress.trigger.take().zip(self.node.upgrade()) {
+                    node.mesh.note_incident(IncidentKind::Resynchronized, &self.name, &trigger);
+                }
             }
-        };
+            true
+        });
+        self.refresh_readiness().await;
 
-        // The hooks wait for all calls, and a stream has no deadline.
-        let end_streams = async {
-            let core = self.core();
-            if timeout(core.grace(), core.streams_ended()).await.is_err() {
-                core.abort_streams().await;
+        let trigger = match (tenure.zip(lease), &mut events) {
+            (Some((tenure, lease)), _) => {
+                tenure.ended().await;
+                lease.watch().borrow().last_lapse.map(|lapse| lapse.to_string())
             }
+            (None, Some(events)) => loop {
+                match events.next().await {
+                    Some(NodeEvent::Rejoined | NodeEvent::Missed(_)) => break None,
+                    Some(_) => {}
+                    None => pending().await,
+                }
+            },
+            (None, None) => pending().await,
         };
-        tokio::join!(announce(mesh, freshness), inherit_leases, end_streams);
+        let trigger = trigger.unwrap_or_else(|| "the node has stalled or reconnected".to_owned());
+        tracing::warn!(
+            target: "nebula::service::instance",
+            service = %self.name,
+            %trigger,
+            "service may have missed a call to all nodes; resynchronizing"
+        );
+        trigger
+    }
 
+    /// Runs the hooks until they have succeeded within one tenure, and returns that.
+    async fn load(&self, lease: Option<&Lease>, fail: &impl Fn(String)) -> Option<Arc<Tenure>> {
         let mut backoff = RETRY_BACKOFF;
-        while let Err(reason) = self.run_resync_hooks().await {
+        // How long the hooks may run under the lease. `None` after a failure.
+        let mut allowance = Some(PATIENCE);
+        loop {
+            let held = lease.zip(allowance);
+            let tenure = match held {
+                Some((lease, _)) => Some(open_tenure(lease, fail).await),
+                None => None,
+            };
+
+            let started = Instant::now();
+            let result = tokio::select! {
+                biased;
+                result = self.run_resync_hooks() => result,
+                never = leave_after(held) => match never {},
+            };
+
+            let Err(reason) = result else {
+                if lease.is_none() || tenure.as_ref().is_some_and(|tenure| tenure.is_held()) {
+                    return tenure;
+                }
+                allowance = Some(PATIENCE + 2 * started.elapsed());
+                continue;
+            };
+
+            lease.inspect(|lease| lease.set_role(None));
+            allowance = None;
             let retry_in = backoff.next_delay();
             tracing::error!(
                 target: "nebula::service::instance",
@@ -257,21 +357,16 @@ impl Instance {
                 ?retry_in,
                 "cannot resynchronize a service"
             );
-            report(Err(format!("cannot resynchronize: {reason}")));
+            if let Some(node) = self.node.upgrade() {
+                node.mesh.note_incident(IncidentKind::ServiceFailed, &self.name, &reason);
+            }
+            fail(format!("cannot resynchronize: {reason}"));
             sleep(retry_in).await;
         }
-        report(Ok(()));
-        self.publish_phase(mesh);
-        self.lifecycle().refresh(Meanwhile::Unchanged).await.discard("the service has stopped");
-        std::future::pending().await
     }
 
     /// Runs the hooks, the innermost first.
     async fn run_resync_hooks(&self) -> Result<(), String> {
-        // A call from before the doubt could store what it has read then.
-        let idle = timeout(self.start_timeout, self.core().idle()).await;
-        idle.map_err(|_| "earlier calls are still running")?;
-
         // No plugin stops or changes during its hook.
         let _guard = self.change_lock.lock().await;
         for entry in self.entries().iter().rev().filter(|entry| entry.has(Hooks::RESYNC)) {
@@ -288,22 +383,27 @@ impl Instance {
     }
 }
 
-/// Sends this node's record to the other members, and waits until the witnesses list this node.
-/// From then on, no call to all providers is complete without this node.
-async fn announce(mesh: &Mesh, freshness: &Freshness) {
-    // A hidden node, such as a leaf, is not a member, so no witness would list it.
-    if mesh.is_hidden() {
-        return;
-    }
-
-    // A witness that is still a member after this time has the record from other members.
-    let reach_all = async {
-        while !freshness.reach_witnesses(SETTLE_TIME).await {
-            sleep(ANNOUNCE_INTERVAL).await;
+/// Applies for the lease, and waits until it is open.
+async fn open_tenure(lease: &Lease, fail: &impl Fn(String)) -> Arc<Tenure> {
+    let mut states = lease.watch();
+    lease.set_role(Some(Role::Serving));
+    loop {
+        if let Some(tenure) = lease.open_tenure() {
+            return tenure;
         }
-    };
-    timeout(DETECTION_SKEW, reach_all).await.discard("see above");
-    if mesh.view().nodes().len() > 1 {
-        sleep(SETTLE_TIME).await;
+        if timeout(PATIENCE, states.changed()).await.is_err() {
+            fail(format!("cannot resynchronize: {}", lease.obstacle()));
+        }
     }
+}
+
+/// Gives up the lease after this time, unless no other node holds it, because the hooks would then run twice.
+async fn leave_after(held: Option<(&Lease, Duration)>) -> Infallible {
+    if let Some((lease, allowance)) = held {
+        sleep(allowance).await;
+        let mut states = lease.watch();
+        states.wait_for(|state| state.view.holders.len() > 1).await.discard("it has the sender");
+        lease.set_role(None);
+    }
+    pending().await
 }

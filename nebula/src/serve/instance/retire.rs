@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, join_all};
+use nebula_util::task;
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::{Instant, sleep};
 
@@ -119,7 +120,7 @@ impl Instance {
             plugins = ?retirement.names(),
             "retired plugins keep running until their last call has finished"
         );
-        tokio::spawn(self.retire_after_calls(entries).boxed());
+        task::spawn(self.retire_after_calls(entries).boxed());
     }
 
     /// Waits without the change lock, so that an endless stream does not block later changes. If the

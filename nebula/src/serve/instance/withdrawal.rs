@@ -1,25 +1,15 @@
 //! Advertises a service, withdraws it, and aborts the streams that outlast its stop.
-//!
-//! A withdrawal closes the service and removes it from the directory. A service with a
-//! [`WithdrawalHook`] delays both while only this node can run the calls for which its running
-//! methods wait. Meanwhile, it must reject all other calls itself. Exclusive keyed services have
-//! such a hook.
 
 use std::sync::atomic::Ordering::SeqCst;
 
-use super::{Instance, ServiceError, ServiceHandle};
+use super::{Instance, ServiceError};
 use crate::contract::info::is_internal_service;
 
-/// An extension of a service. Makes the service reject new work, and returns whether it must stay
-/// reachable. Once that ends, the service calls [`ServiceHandle::continue_withdrawal`].
-pub(crate) struct WithdrawalHook(pub(crate) Box<dyn Fn() -> bool + Send + Sync>);
-
 impl Instance {
-    /// Opens the service and lists it in the directory. This cancels a pending withdrawal.
+    /// Opens the service and lists it in the directory.
     pub(super) fn open_and_advertise(&self) {
         let core = self.core();
-        let mut is_withdrawal_pending = self.is_withdrawal_pending.lock();
-        *is_withdrawal_pending = false;
+        let listing = self.listing_lock.lock();
         core.set_withdrawn(false);
         core.open();
 
@@ -33,18 +23,21 @@ impl Instance {
             return;
         }
         self.set_advertised(!is_restricted);
-        drop(is_withdrawal_pending);
+        drop(listing);
         self.notify_node();
     }
 
-    /// Marks a withdrawal as pending, and completes it unless the hook delays it.
-    pub(super) fn begin_withdrawal(&self) {
+    /// Closes the service, and removes it from the directory.
+    pub(super) fn close_and_withdraw(&self) {
         self.invalidate_fresh_state();
+        let listing = self.listing_lock.lock();
         self.core().set_withdrawn(true);
-        *self.is_withdrawal_pending.lock() = true;
-        if !self.continue_withdrawal() {
-            self.notify_node();
+        if !self.is_closed_by_shutdown() {
+            self.core().close();
         }
+        self.set_advertised(false);
+        drop(listing);
+        self.notify_node();
     }
 
     /// Waits until the node's shutdown closes the service, because admitted work may still call it.
@@ -58,26 +51,6 @@ impl Instance {
         {
             core.fully_closed().await;
         }
-    }
-
-    /// Completes the pending withdrawal, if any, and returns whether it did. The hook can delay it
-    /// only while the service is not closed yet.
-    pub(super) fn continue_withdrawal(&self) -> bool {
-        let core = self.core();
-        let mut is_pending = self.is_withdrawal_pending.lock();
-        let is_delayed = || self.extensions.get::<WithdrawalHook>().is_some_and(|hook| hook.0());
-        if !*is_pending || (!core.is_fully_closed() && is_delayed()) {
-            return false;
-        }
-
-        *is_pending = false;
-        if !self.is_closed_by_shutdown() {
-            core.close();
-        }
-        self.set_advertised(false);
-        drop(is_pending);
-        self.notify_node();
-        true
     }
 
     /// Advertises or withdraws the service in the cluster.
@@ -115,12 +88,5 @@ impl Instance {
             0 => Ok(()),
             count => Err(ServiceError::StreamsAborted(count)),
         }
-    }
-}
-
-impl ServiceHandle {
-    /// Completes a withdrawal that the [`WithdrawalHook`] no longer delays.
-    pub(crate) fn continue_withdrawal(&self) {
-        self.instance.continue_withdrawal();
     }
 }

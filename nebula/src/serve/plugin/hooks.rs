@@ -47,9 +47,6 @@ impl Hooks {
     pub const UPDATED: Self = Self(1 << 8);
     /// [`Plugin::resync`](super::Plugin::resync)
     pub const RESYNC: Self = Self(1 << 9);
-    /// The default of a plugin: all hooks except [`RESYNC`](Self::RESYNC), which changes how the
-    /// service is called.
-    pub const ALL: Self = Self((1 << 9) - 1);
 
     /// Returns the union of both sets.
     pub const fn and(self, other: Self) -> Self {
@@ -87,7 +84,7 @@ mod tests {
             assert!(!all.has(*hook), "duplicate hook {hook:?}");
             all | *hook
         });
-        assert_eq!(named, Hooks::ALL | Hooks::RESYNC);
+        assert_eq!(named, Hooks((1 << NAMES.len()) - 1));
         assert_eq!(format!("{:?}", Hooks::AFTER | Hooks::BEFORE), r#"{"before", "after"}"#);
     }
 }

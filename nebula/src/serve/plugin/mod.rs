@@ -77,10 +77,9 @@ pub(crate) const KEYED_PLUGIN: &str = "keyed";
 
 /// An extension of a service: see [the module](self).
 pub trait Plugin: Send + Sync + 'static {
-    /// The hooks that the plugin implements. Other hooks are never called, and cost nothing. By
-    /// default, a plugin has all hooks except `resync`. [`#[plugin]`](macro@crate::plugin) on the
-    /// `impl` sets this constant to the hooks that are implemented.
-    const HOOKS: Hooks = Hooks::ALL;
+    /// The hooks that the plugin implements. Other hooks are never called, and cost nothing.
+    /// [`#[nebula::plugin]`](macro@crate::plugin) on the `impl` sets this constant.
+    const HOOKS: Hooks;
 
     /// The name of the plugin, which must be unique within a service. The default is the name of
     /// its type.
@@ -175,12 +174,13 @@ pub trait Plugin: Send + Sync + 'static {
     }
 
     /// Flushes or reloads the service's state, because the service may have missed a call to all
-    /// nodes. The `impl` needs [`#[plugin]`](macro@crate::plugin), or [`Hooks::RESYNC`].
+    /// nodes. For a read-through cache, [`Node::cache`](crate::Node::cache) is simpler.
     ///
-    /// **Guarantee:** write the source of truth, and then await [`all`](crate::Call::all) until its
-    /// result [is complete](crate::call::Replies::is_complete). From then on, no provider with this hook
-    /// that is in contact with the cluster answers a call from older state: it has run the method,
-    /// or runs this hook first.
+    /// **Guarantee:** write the source of truth, and then await
+    /// [`until_complete`](crate::call::All::until_complete). From then on, no provider with this hook
+    /// answers a call from older state, on either side of a partition: it has run the method, or runs
+    /// this hook first. For that, a provider serves only under a [lease](crate::guide::leases), and
+    /// fails to start without an arbiter.
     ///
     /// ```
     /// use std::collections::HashMap;
@@ -200,63 +200,31 @@ pub trait Plugin: Send + Sync + 'static {
     /// ```
     ///
     /// The hook runs before the first call; after the service was paused, drained, restarted or not
-    /// ready; after its node has stalled for 2 to 3 s; and after a partition. It runs only while all
-    /// [`ready`](Self::ready) hooks pass, and after the running calls have finished. Meanwhile, and
-    /// for 1 s before, the service is not ready, and local and remote calls fail over. That wait
-    /// grows to at most 11 s while another provider is unresponsive, and none with the same tags
-    /// serves. The future is dropped if the service stops or must resynchronize again.
+    /// ready; and after its lease has lapsed. It runs while all [`ready`](Self::ready) hooks pass, and
+    /// after the running calls have finished, but does not wait for streams. Meanwhile the service is
+    /// not ready. The future is dropped if the service stops or must resynchronize again.
     ///
-    /// A complete result needs no reply from a provider that is paused, drained or not ready. Nor
-    /// does it need one from 10 s after a provider was declared lost, or from 60 s if most members,
-    /// or over six, were lost. It does need one from a provider that is about to serve. A topology or a
-    /// replica count still sets the minimum. A [`majority`](crate::call::majority) needs such a
-    /// declaration in any case.
+    /// A complete result needs a reply from each holder of the lease, and from each member that a
+    /// topology or a replica count declares. A provider holds the lease while it loads, so that it
+    /// misses no write. If its hooks fail or take over 1 s, it stops blocking writers: it gives up the
+    /// lease, and runs the hooks a second time once they have succeeded without it.
     ///
     /// # Limits
     ///
-    /// - **A partitioned provider serves its old state** to callers on its side, including its own
-    ///   node, while the other side completes calls. It never resynchronizes if no node of that side
-    ///   returns, other than restarted ones without the service. To refuse instead, declare a
-    ///   [topology](crate::Topology), so that no call is complete without it, or fail `ready` while
-    ///   [`Node::nodes`](crate::Node::nodes) lacks a majority of the expected nodes.
-    /// - Both sides of a partition complete their calls, the smaller one after 60 s.
-    /// - After a partition, the smaller side resynchronizes. Both sides do, at the same time, if
-    ///   neither is twice as large, if it has lasted for 50 s, if more than three nodes of any role were
-    ///   lost within a minute, or if a new provider has served on the smaller side.
-    /// - **All providers resynchronize at the same time** if one of them, or a node that was lost
-    ///   with it, crashes and returns with the same key after 50 s to an hour, or sooner if more than
-    ///   three nodes, or over a third of all, were lost within a minute: it may have completed calls
-    ///   behind a partition before its crash. Nodes that get a new key at each start avoid that.
-    /// - Only calls of the service are covered, so read the state through a client. A stream that
-    ///   is open delays the hook for the grace period and is then aborted, unless it ends on
-    ///   [`Context::closing`](crate::Context::closing). [`Cache`](crate::plugins::Cache) keeps its
-    ///   replies. For other state, see [`NodeEvent::Rejoined`](crate::nodes::NodeEvent::Rejoined).
-    /// - The hook waits for earlier calls, which could store old state. A local call runs only while
-    ///   its caller polls it, so one that is parked keeps the provider closed, as `nebula doctor`
-    ///   reports. An open local stream runs in a task instead, like a remote one: it has no
-    ///   task-locals of its reader, and releases its slot shortly after it is dropped.
-    /// - Not covered are actors, providers that are leaves, rolling calls, and calls to all through
-    ///   a hub or a bridge. Providers need distinct names.
+    /// - Only calls of the service are covered, so read the state through a client. An open stream
+    ///   continues, unless it ends on [`Context::closing`](crate::Context::closing).
+    /// - A local call that has to wait runs in a task, without its caller's task-locals.
+    /// - Not covered are actors, and calls to all through a hub or a bridge.
+    /// - A leaf, or a service that is not `global`, has no lease. It runs the hook after each
+    ///   [`NodeEvent::Rejoined`](crate::nodes::NodeEvent::Rejoined) instead.
     /// - A provider without the hook is missing while it is lost or withdrawn.
-    ///
-    /// # Timing assumptions
-    ///
-    /// - The monotonic clock runs during a stall. It may not while a machine is suspended.
-    /// - The two sides of a partition declare each other lost within 10 s of each other.
-    /// - A provider lists a node within 1 s of answering its ping, and within 10 s if they can
-    ///   communicate only through other members.
-    /// - A provider is in contact once it and the other providers list each other, which takes
-    ///   seconds after a repair. It closes earlier, when the first node that it has lost returns or
-    ///   calls, but a hidden or a new node may precede that. If it has lost a minority without a
-    ///   provider, it first waits up to 10 s to learn whether that node has restarted.
-    /// - A provider that starts during a partition learns of the lost providers from its peers.
     ///
     /// # Errors
     ///
     /// After an error, a panic or the [start timeout](crate::Service::start_limit), the hook is
-    /// retried with backoff, from 250 ms to 30 s. The failure is logged, `nebula doctor` reports it,
-    /// and calls to all nodes are incomplete meanwhile. A hook that blocks the node's only thread for
-    /// seconds is itself a stall, so move such work to `spawn_blocking`.
+    /// retried with backoff, from 250 ms to 30 s. The failure is logged, and `nebula doctor` reports
+    /// it. A hook that blocks the node's only thread for seconds makes the lease lapse, so move such
+    /// work to `spawn_blocking`.
     fn resync(&self, host: &Host) -> impl Future<Output = Result<()>> + Send {
         let _ = host;
         async { Ok(()) }

@@ -12,7 +12,6 @@ use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use macula::directory::standing::ResyncPhase;
 use macula::rpc::{self, HandlerError, Headers, Incoming, Runner};
 
 use super::call::{CallRunner, cbor_reply};
@@ -216,8 +215,8 @@ impl rpc::Handler for ExportedService {
         self.replicas.as_ref()?.group()
     }
 
-    fn resync_phase(&self) -> Option<ResyncPhase> {
-        self.core.resync_phase()
+    fn resyncs(&self) -> bool {
+        self.core.resyncs()
     }
 
     fn is_open_to_leaves(&self) -> bool {

@@ -20,6 +20,8 @@ const NESTED_ONLY: u8 = 4;
 const RESTARTING: u8 = 8;
 /// Relaxes [`NESTED_ONLY`] to all local calls.
 const ANY_LOCAL: u8 = 16;
+/// The service must run its `resync` hooks before it accepts any call.
+const STALE: u8 = 32;
 
 impl ServedService {
     /// Whether the service currently rejects new calls.
@@ -132,6 +134,21 @@ impl ServedService {
     /// Accepts calls again, if the service is open.
     pub(crate) fn resume(&self) {
         self.clear_flags(SUSPENDED | RESTARTING);
+    }
+
+    pub(in crate::serve) fn set_stale(&self, is_stale: bool) {
+        if is_stale { self.set_flags(STALE) } else { self.clear_flags(STALE) }
+    }
+
+    /// Whether a plugin has a `resync` hook.
+    #[inline]
+    pub(crate) fn resyncs(&self) -> bool {
+        self.core.resyncs()
+    }
+
+    /// Returns the previous value.
+    pub(in crate::serve) fn set_resyncs(&self, resyncs: bool) -> bool {
+        self.core.resyncs.swap(resyncs, SeqCst)
     }
 
     pub(crate) fn set_awaits_readiness(&self, awaits_readiness: bool) {

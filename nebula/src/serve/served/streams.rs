@@ -53,6 +53,14 @@ impl ServedService {
         registered.min(self.load())
     }
 
+    /// Whether a call without streams is running or queued.
+    pub(crate) fn has_calls_without_streams(&self) -> bool {
+        // The first test alone could take such a call for a stream that has just ended.
+        let mut methods = (0..).zip(self.info().methods());
+        self.load() > self.open_streams()
+            || methods.any(|(index, method)| !method.has_streams() && self.method_load(index).0 > 0)
+    }
+
     /// Asks the streams that are open now to end, although the service may stay open.
     pub(crate) fn ask_streams_to_end(&self) {
         self.core.streams.lock().closing.cancel();

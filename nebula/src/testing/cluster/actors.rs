@@ -9,8 +9,8 @@ use crate::node::Node;
 
 impl Cluster {
     /// The running nodes that host an actor for this key of a [keyed](crate::keyed) service. The
-    /// list is empty before the first call, and contains more than one node only during a
-    /// partition.
+    /// list is empty before the first call, and has a second node only while that is
+    /// paused, and has not noticed the end of its lease.
     pub fn nodes_with_object(&self, service: &str, key: &str) -> Vec<TestNode> {
         let machines = self.shared.machines.lock();
         let hosts = machines.iter().enumerate().filter_map(|(machine_index, machine)| {

@@ -151,7 +151,7 @@ async fn node_with_the_matching_signature_is_found_among_others() {
         assert_eq!(till.total(day).await, Ok(day.into()));
     }
     let asked = till.total(7).all().await.unwrap();
-    assert_eq!((asked.len(), asked.all_ok()), (1, true));
+    assert_eq!((asked.ok().count(), asked.is_complete()), (1, false));
 }
 
 #[tokio::test(start_paused = true)]

@@ -17,14 +17,12 @@ fn each_node_gets_its_own_arguments_with_every_ending() {
         fleet.apps[2].delay_ms.store(300, SeqCst);
         let (admin, label) = (AdminClient::new(&fleet.nodes[1]), String::from("n"));
         let nodes = Vec::from_iter(fleet.web.nodes().serving("Admin"));
-        let call = || {
-            let twice = nodes.iter().chain(&nodes).cloned();
-            scatter(twice, |node| admin.add(&label, node.name()[4..].parse().unwrap()))
-        };
+        let call =
+            || scatter(nodes.clone(), |node| admin.add(&label, node.name()[4..].parse().unwrap()));
         assert_eq!(Vec::from_iter(call().all().await.unwrap().ok()), ["n10", "n21", "n32"]);
         assert_eq!(fleet.take_calls(), [1, 1, 1]);
         assert_eq!(call().success(|sum| sum == "n32").first().await.unwrap().value, "n32");
-        assert!(call().rolling(1).await.unwrap().all_ok());
+        assert!(call().rolling(1).await.unwrap().is_complete());
         assert_eq!(call().quorum(majority()).await.unwrap().successes().len(), 2);
         tokio::time::sleep(ms(100)).await;
         assert_eq!(fleet.in_flight.now.load(SeqCst), 1, "the straggler must keep running");

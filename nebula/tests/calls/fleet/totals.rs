@@ -3,10 +3,8 @@
 use std::sync::Arc;
 
 use macula::rpc::{DeadlineBudget, Headers, Request};
-use nebula::call::scatter;
 use nebula::prelude::*;
 use nebula::testing::{Cluster, TestNode, ms, run};
-use test_support::CapturedLog;
 use tokio::time::{Instant, sleep};
 
 use super::fixture::*;
@@ -108,9 +106,6 @@ fn topology_keeps_its_wire_format() {
 
 #[test]
 fn named_nodes_count_when_absent_and_an_undefined_total_is_rejected() {
-    test_support::isolate!();
-    let log = CapturedLog::default();
-    tracing_subscriber::fmt().with_writer(log.clone()).init();
     run(1, async |mut cluster| {
         let fleet = Fleet::start(&mut cluster, &[1]).await;
         let call = || fleet.admin.value().on(node("app-000") | node("b") | node("web"));
@@ -120,10 +115,6 @@ fn named_nodes_count_when_absent_and_an_undefined_total_is_rejected() {
         // Without the names, nothing defines the total.
         let error = fleet.admin.value().quorum(majority()).await.unwrap_err();
         assert!(error.to_string().contains("nothing defines its total"), "{error}");
-
-        let twice = fleet.admin.value().available_nodes().into_iter().cycle().take(2);
-        assert_eq!(scatter(twice, |_| fleet.admin.value()).all().await.unwrap().len(), 1);
-        assert_eq!(log.lines("use `scatter_each`").len(), 1);
     });
 }
 
@@ -154,9 +145,9 @@ fn results_list_the_declared_nodes_beyond_a_partition() {
         cluster.partition(&[&nodes[0], &nodes[1], &nodes[2]], &[&nodes[3], &nodes[4]]);
         cluster.settle().await;
         let admin = AdminClient::new(&nodes[0]);
-        let replies = admin.value().all().rolling(2).await.unwrap();
-        assert!(replies.all_ok() && !replies.is_complete());
-        assert_eq!((replies.len(), replies.total(), replies.missing()), (3, 5, &*names([3, 4])));
+        let replies = admin.value().all().await.unwrap();
+        assert!(replies.ok().count() == 3 && !replies.is_complete());
+        assert_eq!((replies.len(), replies.total(), replies.missing()), (5, 5, &*names([3, 4])));
         let agreement = admin.value().agreed(majority()).await.unwrap();
         assert_eq!(agreement.answers().missing(), names([3, 4]));
         assert_eq!(admin.value().missing_nodes().await, names([3, 4]));

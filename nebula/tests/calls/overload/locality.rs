@@ -34,7 +34,7 @@ fn closest_node_spills_its_excess() {
         }
         let store = StoreClient::new(&web).with(|options| options.policy(Policy::Closest));
         for _ in 0..20 {
-            assert!(store.ping().all().await.unwrap().all_ok());
+            assert!(store.ping().all().await.unwrap().is_complete());
         }
         offer(1, 20.0, 5.0, || query(&store)).await;
         assert_eq!(databases[1].take_calls() + databases[2].take_calls(), 0);

@@ -114,7 +114,7 @@ async fn fan_outs_and_hedged_calls_also_detect_an_outlier() {
     assert_eq!(slow, 0);
     // A reply to any call resets the outlier state.
     site.b.hang(false);
-    assert!(site.who.write().all().await.unwrap().all_ok());
+    assert!(site.who.write().all().await.unwrap().is_complete());
     let (answers, _) = calls(&site, SECOND, 100 * MS).await;
     assert_eq!(counts(&answers).len(), 2);
 

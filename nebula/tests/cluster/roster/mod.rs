@@ -1,6 +1,7 @@
 //! The roster of a service: who counts towards a majority, and who is missing from a multicast call.
 
 mod churn;
+mod completeness;
 mod declarations;
 mod members;
 mod rejections;

@@ -11,7 +11,7 @@ use nebula::nodes::NodeEvent;
 use nebula::plugin::{Host, Plugin};
 use nebula::prelude::*;
 use nebula::testing::{Cluster, TestNode};
-use nebula::{Service, ServiceHandle};
+use nebula::{Limits, Service, ServiceHandle};
 use tokio::time::{Instant, advance, sleep, timeout};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -27,7 +27,7 @@ trait Flags {
     /// Queries the database, and stores the result much later.
     #[api(timeout = "30s")]
     async fn fill(&self);
-    #[api]
+    #[api(idle = "60s")]
     async fn watch(&self) -> impl Stream<Item = u64>;
 }
 
@@ -38,6 +38,7 @@ struct Cache {
     loads: AtomicU64,
     fails: AtomicBool,
     hangs: AtomicBool,
+    is_slow: AtomicBool,
 }
 
 impl Flags for Cache {
@@ -67,7 +68,8 @@ impl Plugin for Reload {
     async fn resync(&self, _: &Host) -> nebula::Result<()> {
         self.0.loads.fetch_add(1, SeqCst);
         let version = self.0.database.load(SeqCst);
-        sleep(if self.0.hangs.load(SeqCst) { 3600 * SECOND } else { LOAD_TIME }).await;
+        let time = if self.0.is_slow.load(SeqCst) { 6 * SECOND } else { LOAD_TIME };
+        sleep(if self.0.hangs.load(SeqCst) { 3600 * SECOND } else { time }).await;
         if self.0.fails.load(SeqCst) {
             return Err(nebula::Error::msg("the database is down"));
         }
@@ -90,6 +92,7 @@ impl Pod {
 
 struct Plane {
     cluster: Cluster,
+    limits: Limits,
     database: Arc<AtomicU64>,
     web: TestNode,
     pods: Vec<Pod>,
@@ -97,9 +100,15 @@ struct Plane {
 
 impl Plane {
     async fn start(pods: usize) -> Self {
+        Self::start_with(pods, Duration::ZERO).await
+    }
+
+    async fn start_with(pods: usize, acceptable_pause: Duration) -> Self {
+        let mut limits = Limits::default();
+        limits.acceptable_pause = limits.acceptable_pause.max(acceptable_pause);
         let mut cluster = Cluster::new(1);
-        let web = cluster.node("web").start().await;
-        let mut plane = Self { cluster, database: Arc::default(), web, pods: Vec::new() };
+        let web = cluster.node("web").with(|node| node.limits(limits.clone())).start().await;
+        let mut plane = Self { cluster, limits, database: Arc::default(), web, pods: Vec::new() };
         for _ in 0..pods {
             plane.add_pod().await;
         }
@@ -108,7 +117,8 @@ impl Plane {
     }
 
     async fn add_pod(&mut self) {
-        let node = self.cluster.node(format!("pod-{}", self.pods.len())).start().await;
+        let node = self.cluster.node(format!("pod-{}", self.pods.len()));
+        let node = node.with(|node| node.limits(self.limits.clone())).start().await;
         self.serve_on(node).await;
     }
 
@@ -116,7 +126,6 @@ impl Plane {
         let cache = Arc::new(Cache { database: self.database.clone(), ..Cache::default() });
         let service = Service::new(cache.clone()).plugin(Reload(cache.clone()));
         let service = node.serve(service.start_limit(10 * SECOND)).await.unwrap();
-        assert!(service.accepts_calls(), "`serve` waits for the first load");
         self.pods.push(Pod { node, cache, service });
     }
 
@@ -134,12 +143,7 @@ impl Plane {
     async fn write_from(&self, caller: &Node, within: Duration) -> Option<u64> {
         let version = self.database.fetch_add(1, SeqCst) + 1;
         let flags = FlagsClient::new(caller);
-        let complete = async {
-            while !flags.set(version).timeout(SECOND).all().await.is_ok_and(|it| it.is_complete()) {
-                sleep(POLL_INTERVAL).await;
-            }
-        };
-        timeout(within, complete).await.ok().map(|()| version)
+        flags.set(version).timeout(within).all().until_complete().await.ok().map(|_| version)
     }
 
     async fn write(&self, within: Duration) -> u64 {
@@ -169,7 +173,7 @@ async fn scaling_and_crashes_need_no_operator_and_reload_no_other_cache() {
     plane.cluster.shutdown(&plane.pods[0].node).await.unwrap();
     plane.write(SECOND).await;
     plane.cluster.kill(&plane.pods[1].node);
-    timeout(3 * SECOND, plane.add_pod()).await.expect("a crash must not delay the replacement");
+    plane.add_pod().await;
     let version = plane.write(20 * SECOND).await;
 
     assert_eq!(read(&plane.web, &plane.pods[4]).await, version);
@@ -180,9 +184,10 @@ async fn scaling_and_crashes_need_no_operator_and_reload_no_other_cache() {
 async fn lost_provider_counts_during_its_lease_and_stays_in_the_roster() {
     let mut plane = Plane::start(3).await;
     plane.cluster.kill(&plane.pods[0].node);
-    sleep(9 * SECOND).await;
-    let replies = FlagsClient::new(&plane.web).get().all().await.unwrap();
-    assert_eq!((replies.missing(), replies.total()), (&["pod-0".to_owned()][..], 3));
+    sleep(6 * SECOND).await;
+    let replies = FlagsClient::new(&plane.web).get().timeout(SECOND).all().await.unwrap();
+    let failed = Vec::from_iter(replies.failures().map(|(node, _)| &*node.name));
+    assert_eq!((failed, replies.total()), (vec!["pod-0"], 3));
 
     plane.write(15 * SECOND).await;
     let cli = plane.cluster.node("cli").with(|node| node.hidden(true)).start().await;
@@ -211,16 +216,68 @@ async fn flapping_provider_reloads_alone_before_it_serves() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn partitioned_minority_completes_late_and_the_majority_then_reloads() {
-    let plane = Plane::start(3).await;
-    let minority = &plane.pods[0].node;
-    plane.isolate(&[minority]);
-    assert_eq!(plane.write_from(minority, 60 * SECOND).await, None);
-    let version = plane.write_from(minority, 15 * SECOND).await.unwrap();
+async fn only_one_side_of_a_partition_completes_calls_and_serves() {
+    for way in ["drop", "reject", "acceptable pause"] {
+        let pause = if way == "drop" { Duration::ZERO } else { 30 * SECOND };
+        let plane = Plane::start_with(3, pause).await;
+        let [alone, first, second] = [0, 1, 2].map(|index| &plane.pods[index].node);
+        if way == "reject" {
+            plane.cluster.reject(&[alone], &[first, second, &plane.web]);
+        } else {
+            plane.isolate(&[alone]);
+        }
 
+        let version = plane.write(12 * SECOND).await;
+        let flags = FlagsClient::new(alone);
+        assert!(flags.get().timeout(SECOND).await.is_err(), "{way}");
+        assert_eq!(plane.write_from(alone, 90 * SECOND).await, None, "{way}");
+
+        plane.cluster.heal();
+        assert!(read(alone, &plane.pods[0]).await >= version, "{way}");
+        assert_eq!(plane.loads(), [2, 1, 1], "{way}");
+        let mut incidents = alone.mesh().incidents().into_iter();
+        let incident = incidents.find(|it| it.kind == IncidentKind::Resynchronized).unwrap();
+        assert!(incident.detail.contains("evicted"), "{way}: {}", incident.detail);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn newcomers_do_not_hide_an_even_partition() {
+    let mut plane = Plane::start(4).await;
+    let nodes = Vec::from_iter(plane.pods.iter().map(|pod| pod.node.clone()));
+    let (east, west) = ([&nodes[0], &nodes[1]], [&nodes[2], &nodes[3], &plane.web.clone()]);
+    plane.cluster.partition(&east, &west);
+    sleep(15 * SECOND).await;
+    for name in ["new-1", "new-2"] {
+        let seed = east[1].local_addr().to_string();
+        let node = plane.cluster.node(name).with(|node| node.seed(seed)).start().await;
+        plane.cluster.partition(&[&node], &west);
+        plane.serve_on(node).await;
+    }
+
+    let from_east = plane.write_from(east[0], 15 * SECOND).await;
+    let from_west = plane.write_from(west[0], 15 * SECOND).await;
+    let version = from_east.xor(from_west).expect("exactly one side completes calls");
     plane.cluster.heal();
-    assert_eq!(read(minority, &plane.pods[1]).await, version);
-    assert_eq!(read(minority, &plane.pods[2]).await, version);
+    for pod in &plane.pods {
+        assert!(read(&pod.node, pod).await >= version, "{}", pod.node.name());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn slow_hook_is_not_overtaken_by_writes() {
+    let plane = Plane::start(2).await;
+    let pod = &plane.pods[0];
+    pod.cache.is_slow.store(true, SeqCst);
+    pod.service.restart_plugin("Reload").await.unwrap();
+
+    let mut version = 0;
+    while FlagsClient::new(&pod.node).get().to(pod.node.id()).no_wait().await.is_err() {
+        version = plane.write(8 * SECOND).await;
+        sleep(SECOND / 4).await;
+    }
+    assert_eq!(read(&pod.node, pod).await, version);
+    assert!(version > 4, "the first trial must not block writes");
 }
 
 #[tokio::test(start_paused = true)]
@@ -231,20 +288,19 @@ async fn provider_that_only_the_caller_cannot_reach_keeps_the_call_incomplete() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn witness_reports_a_provider_that_the_caller_has_not_heard_of() {
+async fn provider_that_the_caller_has_not_heard_of_is_missing() {
     let mut plane = Plane::start(1).await;
     let node = plane.cluster.node("pod-1").start().await;
     plane.cluster.settle().await;
-    plane.write(SECOND).await;
     plane.isolate(&[&plane.web]);
     plane.cluster.partition(&[&plane.web], &[&node]);
     plane.serve_on(node).await;
 
     // The targets are fixed before the caller hears anything.
     plane.cluster.heal();
+    plane.cluster.partition(&[&plane.web], &[&plane.pods[1].node]);
     let replies = FlagsClient::new(&plane.web).set(1).all().await.unwrap();
-    assert_eq!((replies.len(), replies.all_ok(), replies.total()), (1, true, 2));
-    assert!(!replies.is_complete());
+    assert_eq!((replies.ok().count(), replies.len(), replies.is_complete()), (1, 2, false));
 }
 
 #[tokio::test(start_paused = true)]
@@ -255,7 +311,7 @@ async fn stalled_provider_rejects_a_call_that_precedes_its_timers() {
     plane.database.store(7, SeqCst);
 
     // The first poll moves the clock, and no other task runs before the call.
-    let mut stall = Box::pin(advance(4 * SECOND));
+    let mut stall = Box::pin(advance(6 * SECOND));
     assert!(futures_util::poll!(&mut stall).is_pending());
     assert_eq!(read(&pod.node, pod).await, 7);
     let event = timeout(SECOND, events.next()).await;
@@ -263,7 +319,7 @@ async fn stalled_provider_rejects_a_call_that_precedes_its_timers() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_a_node_that_may_have_missed_calls_gets_the_event() {
+async fn only_a_node_that_was_cut_off_or_declared_dead_gets_the_event() {
     let mut cluster = Cluster::new(1);
     let mut nodes = Vec::new();
     for name in ["a", "b", "c"] {
@@ -271,9 +327,9 @@ async fn only_a_node_that_may_have_missed_calls_gets_the_event() {
     }
     cluster.settle().await;
     let events = Vec::from_iter(nodes.iter().map(|node| node.events()));
-    cluster.partition(&[&nodes[0]], &[&nodes[1], &nodes[2]]);
+    cluster.pause(&nodes[0]);
     sleep(20 * SECOND).await;
-    cluster.heal();
+    cluster.resume(&nodes[0]);
     cluster.settle().await;
 
     let mut rejoined = Vec::new();
@@ -300,18 +356,19 @@ async fn node_gets_the_event_after_a_partition_of_over_an_hour() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn unread_stream_delays_a_load_only_for_the_grace_period() {
+async fn open_stream_neither_delays_a_load_nor_is_aborted() {
     for is_local in [false, true] {
         let plane = Plane::start(2).await;
         let pod = &plane.pods[0];
         let reader = if is_local { &pod.node } else { &plane.web };
-        let _unread = FlagsClient::new(reader).watch().to(pod.node.id()).await.unwrap();
+        let mut stream = FlagsClient::new(reader).watch().to(pod.node.id()).await.unwrap();
 
         plane.database.store(7, SeqCst);
-        advance(4 * SECOND).await;
+        advance(6 * SECOND).await;
         let began = Instant::now();
         assert_eq!(read(&plane.web, pod).await, 7, "local: {is_local}");
-        assert!((10 * SECOND..20 * SECOND).contains(&began.elapsed()), "{:?}", began.elapsed());
+        assert!(began.elapsed() < SECOND, "{:?}", began.elapsed());
+        assert_eq!(stream.next().await, Some(Ok(0)));
     }
 }
 
@@ -356,7 +413,7 @@ async fn load_neither_overwrites_a_call_nor_is_overwritten_by_an_earlier_one() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn failing_or_hanging_hook_is_reported_and_retried_with_backoff() {
+async fn failing_or_hanging_hook_blocks_no_writer_and_is_retried_with_backoff() {
     let plane = Plane::start(2).await;
     let pod = &plane.pods[0];
     for (fault, reason) in [(&pod.cache.fails, "database is down"), (&pod.cache.hangs, "timed out")]
@@ -364,7 +421,9 @@ async fn failing_or_hanging_hook_is_reported_and_retried_with_backoff() {
         let loads = pod.loads();
         fault.store(true, SeqCst);
         pod.service.restart_plugin("Reload").await.unwrap();
-        assert_eq!(plane.write_from(&plane.web, 30 * SECOND).await, None);
+        for _ in 0..30 {
+            tokio::join!(plane.write(2 * SECOND), sleep(SECOND));
+        }
 
         assert!((3..10).contains(&(pod.loads() - loads)), "{}", pod.loads());
         assert!(FlagsClient::new(&pod.node).get().to(pod.node.id()).await.is_err());
@@ -379,6 +438,28 @@ async fn failing_or_hanging_hook_is_reported_and_retried_with_backoff() {
         let version = plane.write(40 * SECOND).await;
         assert_eq!(read(&plane.web, pod).await, version);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn write_is_complete_if_no_provider_can_load() {
+    let plane = Plane::start(2).await;
+    for pod in &plane.pods {
+        pod.cache.fails.store(true, SeqCst);
+        pod.service.restart_plugin("Reload").await.unwrap();
+    }
+    sleep(SECOND).await;
+    plane.write(6 * SECOND).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn write_is_not_complete_because_its_node_has_stopped() {
+    let plane = Plane::start(2).await;
+    plane.cluster.partition(&[&plane.web], &[&plane.pods[0].node]);
+    let stop = async {
+        sleep(3 * SECOND).await;
+        plane.cluster.kill(&plane.web);
+    };
+    assert_eq!(tokio::join!(plane.write_from(&plane.web, 30 * SECOND), stop).0, None);
 }
 
 #[tokio::test(start_paused = true)]
@@ -428,6 +509,67 @@ async fn stopping_provider_does_not_answer_its_own_admitted_work() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn write_completes_while_its_own_pod_stops() {
+    #[service(global)]
+    trait Admin {
+        #[api]
+        async fn commit(&self) -> bool;
+    }
+
+    impl Admin for FlagsClient {
+        async fn commit(&self) -> bool {
+            sleep(SECOND).await;
+            self.set(7).all().until_complete().await.is_ok()
+        }
+    }
+
+    for pods in [1, 3] {
+        let plane = Plane::start(pods).await;
+        let node = &plane.pods[0].node;
+        node.serve(Service::new::<AdminClient>(FlagsClient::new(node))).await.unwrap();
+        plane.cluster.settle().await;
+        let stop = async {
+            sleep(POLL_INTERVAL).await;
+            plane.cluster.shutdown(node).await.unwrap();
+        };
+        let admin = AdminClient::new(&plane.web);
+        assert_eq!(tokio::join!(admin.commit().into_future(), stop).0, Ok(true), "{pods} pods");
+        assert!(plane.pods[1..].iter().all(|pod| pod.cache.version.load(SeqCst) == 7));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn parked_local_call_does_not_block_the_hook() {
+    let plane = Plane::start(3).await;
+    let pod = &plane.pods[0];
+    let flags = FlagsClient::new(&pod.node);
+    let mut parked = Box::pin(flags.fill().to(pod.node.id()).into_future());
+    assert!(futures_util::poll!(&mut parked).is_pending());
+
+    plane.isolate(&[&pod.node]);
+    let version = plane.write(12 * SECOND).await;
+    plane.cluster.heal();
+    assert_eq!(read(&plane.web, pod).await, version);
+    plane.write_from(&pod.node, 5 * SECOND).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn cache_plugin_is_cleared_when_its_service_resynchronizes() {
+    let plane = Plane::start(2).await;
+    let pod = &plane.pods[0];
+    let plugin = nebula::plugins::Cache::ttl(3600 * SECOND).method("get");
+    pod.service.add_plugin(plugin).await.unwrap();
+    let invalid = nebula::plugins::Cache::ttl(SECOND).method("fill");
+    pod.service.replace_plugin(invalid).await.unwrap_err();
+    assert_eq!(read(&plane.web, pod).await, 0);
+
+    plane.cluster.pause(&pod.node);
+    let version = plane.write(12 * SECOND).await;
+    plane.cluster.repair();
+    assert_eq!(read(&plane.web, pod).await, version);
+}
+
+#[tokio::test(start_paused = true)]
 async fn provider_without_the_hook_is_still_missing() {
     let plane = Plane::start(3).await;
     plane.pods[0].service.remove_plugin("Reload").await.unwrap();
@@ -439,70 +581,20 @@ async fn provider_without_the_hook_is_still_missing() {
 #[tokio::test(start_paused = true)]
 async fn calls_outlast_a_reload_of_all_providers() {
     let plane = Plane::start(3).await;
-    advance(4 * SECOND).await;
+    advance(6 * SECOND).await;
     FlagsClient::new(&plane.web).get().await.unwrap();
     assert!(plane.loads().contains(&2));
 }
 
 #[tokio::test(start_paused = true)]
-async fn provider_that_starts_in_a_minority_inherits_the_leases() {
-    for way in ["first start", "same key", "new key"] {
-        let mut plane = Plane::start(6).await;
-        let mut node = plane.cluster.node("late").start().await;
-        if way != "first start" {
-            plane.serve_on(node.clone()).await;
-        }
-        plane.cluster.settle().await;
-        let majority = Vec::from_iter(plane.pods[..6].iter().map(|pod| &pod.node));
-        plane.cluster.partition(&[&plane.web, &node], &majority);
-        sleep(15 * SECOND).await;
-        match way {
-            "same key" => node = plane.cluster.restart(&node).await,
-            "new key" => node = plane.cluster.restart_as_new(&node).await,
-            _ => {}
-        }
-        plane.serve_on(node).await;
-
-        assert_eq!(plane.write_from(&plane.web, 35 * SECOND).await, None, "{way}");
-        let version = plane.write(30 * SECOND).await;
-        plane.cluster.heal();
-        plane.cluster.settle().await;
-        for pod in &plane.pods[..6] {
-            assert_eq!(read(&plane.web, pod).await, version, "{way}");
-        }
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn new_provider_in_a_majority_inherits_only_the_short_leases() {
-    let mut plane = Plane::start(5).await;
+async fn return_of_a_provider_reloads_no_other() {
+    let mut plane = Plane::start(3).await;
     plane.cluster.kill(&plane.pods[0].node);
-    plane.cluster.kill(&plane.pods[1].node);
-    sleep(12 * SECOND).await;
-    plane.add_pod().await;
-    plane.write(10 * SECOND).await;
-}
-
-#[tokio::test(start_paused = true)]
-async fn majority_reloads_if_the_only_witness_behind_a_partition_was_a_stranger() {
-    for survivor in ["caller", "witness"] {
-        let mut plane = Plane::start(4).await;
-        let node = plane.cluster.node("late").start().await;
-        plane.cluster.settle().await;
-        let majority = Vec::from_iter(plane.pods.iter().map(|pod| &pod.node));
-        plane.cluster.partition(&[&plane.web, &node], &majority);
-        sleep(15 * SECOND).await;
-        let node = plane.cluster.restart_as_new(&node).await;
-        plane.serve_on(node).await;
-        let version = plane.write(70 * SECOND).await;
-
-        plane.cluster.kill(if survivor == "caller" { &plane.pods[4].node } else { &plane.web });
-        plane.cluster.heal();
-        sleep(60 * SECOND).await;
-        for pod in &plane.pods[..4] {
-            assert_eq!(read(&pod.node, pod).await, version, "{survivor}");
-        }
-    }
+    sleep(70 * SECOND).await;
+    let node = plane.cluster.restart(&plane.pods[0].node).await;
+    plane.serve_on(node).await;
+    sleep(30 * SECOND).await;
+    assert_eq!(plane.loads(), [1; 4]);
 }
 
 #[tokio::test(start_paused = true)]

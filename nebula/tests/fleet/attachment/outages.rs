@@ -126,7 +126,7 @@ async fn selected_leaf_without_the_service_is_missing() {
     fleet.node("leaf", "old", "eu").with(|leaf| leaf.via_hub(true)).start().await;
     fleet.cluster.settle().await;
     let replies = till.name().on(nebula::sel!(&eu)).all().await.unwrap();
-    assert_eq!((replies.len(), replies.missing()), (1, &["old".to_owned()][..]));
+    assert_eq!((replies.len(), replies.missing()), (2, &["old".to_owned()][..]));
     assert!(till.name().all().await.unwrap().is_complete());
 }
 

@@ -21,7 +21,7 @@ const SHORT: Duration = Duration::from_millis(50);
 async fn service_without_a_node_is_one_target() {
     let users = UsersClient::local(Store::new());
     let all: Replies<Option<User>> = users.find(7).all().await.unwrap();
-    assert_eq!((all.len(), all.all_ok()), (1, true));
+    assert_eq!((all.len(), all.is_complete()), (1, true));
     assert_eq!(all.get("local").unwrap().result, Ok(Some(ada(7))));
     let first: Reply<_> = users.find(7).first().await.unwrap();
     assert_eq!((&*first.node.name, first.value), ("local", Some(ada(7))));
@@ -59,7 +59,7 @@ async fn success_filter_applies_to_replies_and_its_panics_are_contained() {
     let broken = users.find(7).first().success(|_| panic!("no")).await;
     match broken {
         // The node replied, but the reply is not counted as a success.
-        Err(FirstError::NoSuccess(replies)) => assert!(replies.all_ok()),
+        Err(FirstError::NoSuccess(replies)) => assert_eq!(replies.failures().count(), 0),
         other => panic!("{other:?}"),
     }
 }
@@ -130,7 +130,11 @@ async fn call_without_targets_returns_the_reason() {
     let error = users.find(7).no_wait().all().await.unwrap_err();
     assert!(error.to_string().contains("web (does not serve it)"), "{error}");
     assert_matches!(users.find(7).no_wait().first().await, Err(FirstError::NoTarget(_)));
-    assert_eq!(users.find(7).no_wait().all().stream().count().await, 0);
+    let entries: Vec<_> = users.find(7).no_wait().all().stream().collect().await;
+    assert_matches!(
+        entries[..],
+        [nebula::call::Entry { result: Err(CallError::NoProvider(_)), .. }]
+    );
     let picked =
         users.find(7).no_wait().pick_many(|nodes| nodes.connected()).quorum(at_least(1)).await;
     assert_too_few_live(&picked.unwrap_err(), 0, 1);

@@ -74,6 +74,7 @@ async fn plugin_is_added_restarted_replaced_and_removed_while_its_service_runs()
 #[tokio::test(start_paused = true)]
 async fn rejected_plugin_operation_changes_nothing() {
     struct Broken(&'static str);
+    #[nebula::plugin]
     impl Plugin for Broken {
         fn name(&self) -> Cow<'static, str> {
             self.0.into()

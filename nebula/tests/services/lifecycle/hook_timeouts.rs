@@ -178,6 +178,7 @@ async fn children_keep_their_grace_periods_after_a_slow_stop_hook() {
 #[tokio::test(start_paused = true)]
 async fn plugin_can_be_removed_while_the_restart_of_another_fails() {
     struct Once(std::sync::atomic::AtomicBool);
+    #[nebula::plugin]
     impl Plugin for Once {
         async fn start(&self, _: &Host) -> nebula::Result<Children> {
             if self.0.swap(true, std::sync::atomic::Ordering::SeqCst) {

@@ -14,6 +14,7 @@ use crate::services::fixture::{Notes, Plain, Site, SumsClient, until};
 /// Records each hook invocation, prefixed with the plugin's name.
 struct Watcher(&'static str, Notes);
 
+#[nebula::plugin]
 impl Plugin for Watcher {
     fn name(&self) -> Cow<'static, str> {
         self.0.into()

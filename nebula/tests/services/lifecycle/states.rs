@@ -326,6 +326,7 @@ fn builders_and_services_are_send_and_sync() {
 #[tokio::test]
 async fn started_service_accepts_calls_immediately() {
     struct Any(bool);
+    #[nebula::plugin]
     impl Plugin for Any {
         async fn ready(&self, _: &Host) -> Result<(), String> {
             for _ in 0..100 {

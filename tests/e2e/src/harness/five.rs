@@ -136,7 +136,7 @@ impl Five {
                 return false;
             };
             all.len() == Self::NAMES.len()
-                && all.all_ok()
+                && all.is_complete()
                 && all.ok().all(|names| *names == Self::NAMES)
         })
         .await;

@@ -42,7 +42,7 @@ async fn three_processes_answer_every_kind_of_call() {
     assert_eq!(said.executed(), Executed::No, "the client serves nothing: {said}");
 
     let everyone = ledger.whoami().on(tag("ledger")).all().await.unwrap();
-    assert!(everyone.all_ok());
+    assert!(everyone.is_complete());
     let pids: BTreeSet<_> = everyone.ok().map(|who| who.pid).collect();
     assert_eq!(pids, servers.iter().map(|server| server.pid()).collect());
     assert!(everyone.ok().all(|who| who.caller.as_deref() == Some("client")));

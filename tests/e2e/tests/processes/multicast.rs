@@ -186,9 +186,11 @@ fn voters<'a>(five: &Five, votes: &'a Votes<u64>, call: u64) -> BTreeSet<&'a str
 
 /// Checks that exactly these nodes replied, in this order.
 fn answered(five: &Five, replies: &Replies<u64>, call: u64, names: &[&str]) {
-    let asked: Vec<_> = replies.iter().map(|entry| &*entry.node.name).collect();
-    assert_eq!(asked, names);
-    for entry in replies {
+    let called = || {
+        replies.iter().filter(|entry| !replies.missing().iter().any(|it| *it == *entry.node.name))
+    };
+    assert_eq!(Vec::from_iter(called().map(|entry| &*entry.node.name)), names);
+    for entry in called() {
         assert_eq!(entry.result, Ok(call * 2));
         expect_written(five, call, &entry.node.name);
     }

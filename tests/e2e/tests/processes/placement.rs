@@ -50,7 +50,7 @@ async fn check(site: &Site, ledger: &LedgerClient, places: usize) {
     assert_ne!(late.executed(), Executed::No);
 
     let all = ledger.whoami().all().await.unwrap();
-    assert!(all.all_ok());
+    assert!(all.is_complete());
     assert_eq!(all.len(), places);
     let votes = ledger.find(1).quorum(at_least(places)).success(|answer| *answer == 2).await;
     assert_eq!(votes.unwrap().successes().len(), places);

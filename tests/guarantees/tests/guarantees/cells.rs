@@ -22,7 +22,7 @@ const INAPPLICABLE: &[(&str, &str)] = &[
     ("job,event,feed,*group/cold,leaf/*", "hidden nodes cannot run jobs, publish or subscribe"),
     ("all,rolling*,first,search,quorum/preferred,canary/*", "a multicast ignores routing rules"),
     ("invalidation/preferred,canary/*", "a multicast ignores routing rules"),
-    ("invalidation/bridged*,*_leaf/*", "no witness checks a call through a bridge or a hub"),
+    ("invalidation/bridged*,*_leaf/*", "a call through a bridge or a hub ignores the lease"),
     ("keyed,pipelined,event,feed,*group/preferred,canary/*", "they ignore routing rules"),
     ("among*,record_dht/canary/*", "a replica set names the canary"),
     (

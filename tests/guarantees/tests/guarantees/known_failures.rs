@@ -28,7 +28,20 @@ pub(crate) enum Witness {
     Sweep(&'static str),
 }
 
-pub(crate) const KNOWN_FAILURES: &[KnownFailure] = &[];
+pub(crate) const KNOWN_FAILURES: &[KnownFailure] = &[
+    KnownFailure {
+        fault: "a provider that only the oldest holder reaches keeps its lease, and calls to all need it",
+        rules: &[Rule::CompleteAgain],
+        witness: Script("invalidation/undeclared/partial_partition"),
+        cells: &["*invalidation/*/partial_partition"],
+    },
+    KnownFailure {
+        fault: "a provider that only the oldest holder reaches keeps its lease, and so its keys",
+        rules: &[Rule::Avoidance],
+        witness: Script("pipelined/remote/partial_partition"),
+        cells: &["keyed,pipelined/*/partial_partition"],
+    },
+];
 
 impl KnownFailure {
     pub(crate) fn excuses(

@@ -20,6 +20,7 @@ pub(crate) const PINNED_CELLS: &[&str] = &[
     "quorum/remote/drain",
     "all,pipelined/remote/shutdown",
     "event/local/partition",
+    "invalidation,pipelined/undeclared/long_partition",
     "broken_upload/remote/caller_cancels",
     "job/remote/majority_crash",
     "acked_group+group+nested_group/remote/majority_crash",

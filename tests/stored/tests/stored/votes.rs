@@ -1,5 +1,9 @@
 //! `votes`, the write-ahead log of a Raft voter.
 
+use std::time::Instant;
+
+use nebula::Service;
+use nebula::keyed::Key;
 use nebula::lock::Leader;
 use nebula::prelude::*;
 use nebula::testing::{TestRealm, run};
@@ -116,4 +120,44 @@ fn disqualifications_keep_their_reasons() {
             assert!(error.contains(reason), "{error}");
         });
     }
+}
+
+#[service(global, keyed)]
+trait Cart {
+    #[api(timeout = "60s")]
+    async fn token(&self) -> u64;
+}
+
+impl Cart for Key {
+    async fn token(&self) -> u64 {
+        Key::token(self).get()
+    }
+}
+
+/// Starts the sole voter as the arbiter of a keyed service, and returns the token of an actor.
+async fn first_token(files: &Samples, dir: &str) -> u64 {
+    // The name of a lease includes the realm.
+    let node = TestRealm::new().node("db-1").realm("shop").runtime_dir(files.path("run"));
+    let node = node.arbiter("voters").start().await.unwrap();
+    Voter::new(files.path(dir)).start_on(&node).await.unwrap().ready(PATIENCE).await.unwrap();
+    node.serve(Service::keyed(async |key: Key| Ok::<_, String>(key))).await.unwrap();
+
+    let token = CartClient::new(&node).key("ada").token().await.unwrap();
+    node.shutdown().await.unwrap();
+    token
+}
+
+#[tokio::test]
+async fn token_of_an_actor_is_above_those_of_stored_locks() {
+    let files = Samples::copy("0.1.1");
+    assert!(first_token(&files, "voter").await > files.read("token").parse().unwrap());
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn stored_holder_of_a_lease_must_expire() {
+    let files = Samples::copy("formats/voter-leases");
+    let began = Instant::now();
+    first_token(&files, "").await;
+    assert!(began.elapsed() > 6 * SECOND, "{:?}", began.elapsed());
 }

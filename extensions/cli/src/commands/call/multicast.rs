@@ -59,9 +59,13 @@ pub(crate) async fn call(
         let mut missing = targets.missing.clone();
         let unnamed = 1..=targets.roster.unnamed;
         missing.extend(unnamed.map(|number| format!("(declared replica {number})")));
-        report_missing(&missing, targets.max_names(), options).map_err(|text| {
-            not_run(format!("{text}; the method did not run, because of `--require-all`"))
-        })?;
+        if let Err(text) = check_missing(&missing, targets.max_names()) {
+            if options.require_all {
+                let text = format!("{text}; the method did not run, because of `--require-all`");
+                return Err(not_run(text));
+            }
+            output::note(&text);
+        }
     }
 
     let positions = BTreeMap::from_iter(
@@ -94,28 +98,19 @@ pub(crate) async fn call(
     }
 
     // A node may have been lost between the check and the call.
-    let lost = planned.into_iter().filter(|name| !results.names.contains(name));
-    report_missing(&lost.collect(), targets.max_names(), options).map_err(CommandError::Partial)
+    let lost =
+        BTreeSet::from_iter(planned.into_iter().filter(|name| !results.names.contains(name)));
+    check_missing(&lost, targets.max_names()).map_err(CommandError::Partial)
 }
 
-/// Prints the missing nodes, or returns them as an error with `--require-all`.
-fn report_missing(
-    names: &BTreeSet<String>,
-    max_names: usize,
-    options: &MulticastOptions,
-) -> Result<(), String> {
+/// Fails with the names, unless there is none.
+fn check_missing(names: &BTreeSet<String>, max_names: usize) -> Result<(), String> {
     if names.is_empty() {
         return Ok(());
     }
     let mut names = Vec::from_iter(names);
     names.sort_by(|a, b| natural_order(a, b));
-    let text =
-        format!("{}: {}", pluralize(names.len(), "missing node"), join_limited(&names, max_names));
-    if options.require_all {
-        return Err(text);
-    }
-    output::note(&text);
-    Ok(())
+    Err(format!("{}: {}", pluralize(names.len(), "missing node"), join_limited(&names, max_names)))
 }
 
 /// Lists the nodes that the call could go to.

@@ -129,6 +129,14 @@ pub(crate) fn rule(kind: IncidentKind) -> Option<WarningRule> {
              automatically",
         )
         .problem_for(ONGOING_SECONDS),
+        IncidentKind::NoLease => warning(
+            FindingId::NoLease,
+            "check the arbiter, and that the holders reach each other. Until then, that node hosts \
+             no actor of that service, its `resync` provider does not serve, or its cache reads \
+             through",
+        )
+        .problem_for(ONGOING_SECONDS)
+        .shown_for(ONGOING_SECONDS),
         IncidentKind::ReadinessOverdue => warning(
             FindingId::ReadinessOverdue,
             "check what the plugin's `ready` hook waits for; after 30 s without an answer, the node \

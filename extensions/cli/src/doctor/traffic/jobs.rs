@@ -104,8 +104,10 @@ async fn check_tables(node: &Node, queues: &[KnownQueue]) -> Vec<Finding> {
 
 /// A node whose reply is missing may still pass the other checks.
 fn check_replies<T>(replies: &Replies<T, Infallible>, subject: &str) -> Option<Finding> {
+    // A lost runner has a finding of its own.
     let errors =
-        replies.iter().filter_map(|reply| Some((&reply.node.name, reply.result.as_ref().err()?)));
+        replies.failures().filter(|(_, error)| !matches!(error, nebula::CallError::NoProvider(_)));
+    let errors = errors.map(|(node, error)| (&node.name, error));
     let (nodes, errors): (Vec<_>, Vec<_>) = errors.unzip();
     let error = message_without_advice(errors.first()?);
     let text = format!("cannot check {subject} on {}: {error}", join_limited(&nodes, 4));

@@ -106,7 +106,7 @@ async fn call_groups_results_and_its_exit_status_tells_all_some_and_none_apart()
         ("Admin.reload --batch 1% --on !@app-3", 6, "--batch 1% --among=app-2,app-4\n", 2),
         ("Admin.reload --batch 101%", 2, "`100%`", 0),
         ("Admin.version --among app-9,app-2,app-1", 0, "1.3.9", 0),
-        ("Admin.reload --all --on @app-1|@app-22", 0, "1 missing node: app-22", 1),
+        ("Admin.reload --all --on @app-1|@app-22", 6, "1 missing node: app-22", 1),
         ("Admin.reload --all --on @app-1|@app-22 --require-all", 4, "app-22", 0),
         ("Admin.reload --require-all", 2, "--all", 0),
         ("Admin.version --quorum majority", 4, "nothing defines its total", 0),

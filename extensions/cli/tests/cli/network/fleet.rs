@@ -203,7 +203,7 @@ async fn full_and_lost_hubs_are_reported() {
         fleet.expect("call Till.name --all", 6, incomplete),
         fleet.expect("call Till.name --all --dry-run", 6, incomplete),
         fleet.expect("call Till.name --all --require-all", 4, incomplete),
-        fleet.expect("call Till.name --batch 1", 6, "resuming omits them"),
+        fleet.expect("call Till.name --batch 1", 4, "members are missing: hub-2"),
         fleet.expect("doctor", 1, "hub-missing"),
     );
 }

@@ -67,7 +67,8 @@ async fn majority_counts_the_clusters_that_are_unreachable() {
         chain.world.cut_link(&chain.hq_bridges, &chain.shop_bridges[..cut]);
         chain.world.cut_link(&chain.shop_bridges[..cut], &chain.shop_bridges[cut..]);
         sleep(30 * SECOND).await;
-        assert_eq!(chain.stock.left(0).all().await.unwrap().len(), 3 - cut);
+        let replies = chain.stock.left(0).all().await.unwrap();
+        assert_eq!((replies.ok().count(), replies.len()), (3 - cut, 3));
         assert_eq!(chain.stock.left(0).quorum(majority()).await.is_ok(), has_majority);
         assert!(chain.stock.left(0).quorum(available_majority()).await.is_ok());
     }

@@ -11,19 +11,17 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use nebula::Node;
+use nebula::extend::postgres::{Opened, Target, Transport, with_cause};
 use nebula::extend::util::{Discard as _, Mutex};
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
 use tokio_postgres::error::SqlState;
-use tokio_postgres::tls::{MakeTlsConnect, TlsConnect};
 use tokio_postgres::types::{ToSql, Type};
-use tokio_postgres::{CancelToken, Client, Config, Error, NoTls, Row, Socket};
+use tokio_postgres::{Client, Error, Row};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::password::PasswordSource;
-use super::ssl_params::Connector;
-use super::target::Target;
-use crate::error::{JobsError, with_cause};
+use crate::error::JobsError;
 use crate::health::Health;
 use crate::metrics;
 use crate::migration::TIMEOUT_SETTINGS;
@@ -35,47 +33,14 @@ const SESSION_SHARING_DURATION: Duration = Duration::from_secs(30);
 /// An index build may wait for a backup.
 const INDEX_TIMEOUT: Duration = Duration::from_secs(86_400);
 const OPEN_ALL_ACTIVITY: &str = "open all database connections";
-const CANCEL_IS_OPTIONAL: &str = "the error says that the statement may have been applied";
 
 /// The parameters of a statement.
 pub(crate) type Params<'a> = [(&'a (dyn ToSql + Sync), Type)];
-/// A client, and the future that drives its I/O.
-type ClientAndDriver = (Client, BoxFuture<'static, ()>);
-
-/// A type-erased tokio-postgres TLS connector.
-pub(crate) trait Transport: Send + Sync {
-    fn open<'a>(&self, config: &'a Config) -> BoxFuture<'a, Result<ClientAndDriver, Error>>;
-    fn cancel(&self, token: CancelToken) -> BoxFuture<'static, ()>;
-}
-
-impl<T> Transport for T
-where
-    T: MakeTlsConnect<Socket> + Clone + Send + Sync + 'static,
-    T::Stream: Send,
-    T::TlsConnect: Send,
-    <T::TlsConnect as TlsConnect<Socket>>::Future: Send,
-{
-    fn open<'a>(&self, config: &'a Config) -> BoxFuture<'a, Result<ClientAndDriver, Error>> {
-        let tls = self.clone();
-        Box::pin(async move {
-            let (client, io) = config.connect(tls).await?;
-            // Ignore a connection error here, because the next statement reports it.
-            Ok((client, io.map(drop).boxed()))
-        })
-    }
-
-    fn cancel(&self, token: CancelToken) -> BoxFuture<'static, ()> {
-        let tls = self.clone();
-        Box::pin(async move { token.cancel_query(tls).await.discard(CANCEL_IS_OPTIONAL) })
-    }
-}
 
 /// The address and transport of the database.
 pub(crate) struct Database {
     pub(super) node: Node,
     target: Target,
-    /// The application's connector, which replaces the built-in TLS.
-    connector: Option<Arc<dyn Transport>>,
     password: Option<PasswordSource>,
     health: Arc<Health>,
     sessions: Mutex<Vec<Weak<Session>>>,
@@ -91,13 +56,11 @@ impl Database {
         password: Option<PasswordSource>,
         health: Arc<Health>,
     ) -> Result<Arc<Self>, JobsError> {
-        let tls = if connector.is_some() { Connector::Application } else { Connector::BuiltIn };
-        let target = Target::new(url, tls, |name| std::env::var(name).ok());
+        let target = Target::from_url(url, "nebula-jobs", connector);
         let target = target.map_err(JobsError::Invalid)?;
         Ok(Arc::new(Self {
             node: node.clone(),
             target,
-            connector,
             password,
             health,
             sessions: Mutex::default(),
@@ -113,35 +76,16 @@ impl Database {
         }
     }
 
-    /// Certificates and passwords are read for each connection, so that they can rotate.
+    /// The password is fetched for each connection, so that it can rotate.
     async fn open(&self) -> Result<Arc<Session>, String> {
-        let Target { endpoints, .. } = &self.target;
-        let describe_error = |error: Error| match error.as_db_error() {
-            Some(rejection) => {
-                format!("{endpoints} rejected the connection: {}", rejection.message())
-            }
-            None => format!("{endpoints}: {}", with_cause(&error)),
-        };
-
-        let mut config = self.target.config.clone();
+        let describe_error =
+            |error: Error| format!("{}: {}", self.target.endpoints, with_cause(&error));
         let password = match &self.password {
             Some(source) => Some(source.fetch().await?),
-            None => self.target.password_from_file(),
+            None => None,
         };
-        if let Some(password) = password {
-            config.password(password);
-        }
 
-        let transport = self.transport()?;
-        let mut opened = transport.open(&config).await;
-        if let Some(mode) = self.target.encryption.fallback
-            && opened.as_ref().is_err_and(may_depend_on_tls)
-        {
-            config.ssl_mode(mode);
-            opened = transport.open(&config).await.or(opened);
-        }
-
-        let (client, io) = opened.map_err(describe_error)?;
+        let Opened { client, io, transport } = self.target.connect(password).await?;
         let io = AbortOnDropHandle::new(self.node.runtime().spawn(io));
         let sql = "select where current_setting('transaction_isolation') = 'read committed'";
         let is_read_committed =
@@ -162,17 +106,6 @@ impl Database {
         sessions.push(Arc::downgrade(session));
     }
 
-    fn transport(&self) -> Result<Arc<dyn Transport>, String> {
-        if let Some(connector) = &self.connector {
-            return Ok(Arc::clone(connector));
-        }
-        #[cfg(feature = "tls")]
-        if let Some(settings) = &self.target.encryption.built_in {
-            return Ok(Arc::new(super::tls::connector(settings)?));
-        }
-        Ok(Arc::new(NoTls))
-    }
-
     /// The open session that the fewest connections use.
     fn least_used_session(&self) -> Option<Arc<Session>> {
         let sessions = self.sessions.lock();
@@ -180,12 +113,6 @@ impl Database {
             sessions.iter().filter_map(Weak::upgrade).filter(|session| !session.client.is_closed());
         open.min_by_key(Arc::strong_count)
     }
-}
-
-/// Whether the handshake failed, or `pg_hba.conf` rejected the connection.
-fn may_depend_on_tls(error: &Error) -> bool {
-    error.code() == Some(&SqlState::INVALID_AUTHORIZATION_SPECIFICATION)
-        || error.to_string().contains("TLS")
 }
 
 struct Session {
@@ -362,8 +289,8 @@ impl Connection {
                 // Cancel the statement: if it is blocked on a lock, it would otherwise tie up its
                 // server connection.
                 let cancel = session.transport.cancel(session.client.cancel_token());
-                let cancel =
-                    timeout(OPERATION_TIMEOUT, cancel).map(|sent| sent.discard(CANCEL_IS_OPTIONAL));
+                let cancel = timeout(OPERATION_TIMEOUT, cancel)
+                    .map(|sent| sent.discard("the statement may have been applied"));
                 self.database.node.runtime().spawn(cancel.boxed());
                 JobsError::Unconfirmed(format!("timed out after {limit:.0?}"))
             }

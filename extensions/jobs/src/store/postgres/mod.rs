@@ -9,12 +9,7 @@ mod migrator;
 mod password;
 mod report;
 mod schema;
-mod ssl_params;
-mod target;
-#[cfg(feature = "tls")]
-mod tls;
 mod turns;
-mod url;
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};

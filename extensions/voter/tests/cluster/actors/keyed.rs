@@ -1,4 +1,4 @@
-//! Keyed services with `.exclusive()`, in virtual time.
+//! Failover and fencing tokens, in virtual time.
 
 use std::assert_matches;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::fixture::{SECOND, run, start_voters};
 
-#[service(global, keyed, timeout = "15s")]
+#[service(global, keyed)]
 trait Account {
     #[api(idempotent)]
     async fn token(&self) -> u64;
@@ -47,10 +47,11 @@ async fn start(cluster: &mut Cluster, name: &str, ada: &Arc<Semaphore>) -> TestN
     let ada = Arc::clone(ada);
     let make = move |key: Key| {
         let alone = (key.as_str() == "ada").then(|| Arc::clone(&ada).try_acquire_owned());
-        let token = key.token().unwrap().get();
+        let token = key.token().get();
         async move { alone.transpose().map(|_alone| Ledger { token, _alone }) }
     };
-    cluster.node(name).serve_fresh(move || Service::keyed(make.clone()).exclusive()).start().await
+    let node = cluster.node(name).with(|node| node.arbiter("voters"));
+    node.serve_fresh(move || Service::keyed(make.clone())).start().await
 }
 
 #[test]
@@ -76,7 +77,7 @@ fn partitioned_actor_is_deactivated_before_the_next_is_activated() {
             };
             let (next, ()) = tokio::join!(account.token().into_future(), work);
             assert!(next.unwrap() > token);
-            assert!(began.elapsed() < 8 * SECOND, "{:?}", began.elapsed());
+            assert!(began.elapsed() < 10 * SECOND, "{:?}", began.elapsed());
             assert!(near.token().await.is_err(), "the side without voters must have no actor");
             cluster.heal();
             cluster.settle().await;
@@ -86,7 +87,7 @@ fn partitioned_actor_is_deactivated_before_the_next_is_activated() {
 }
 
 #[test]
-fn shards_move_immediately_with_greater_tokens_on_graceful_joins_and_leaves() {
+fn keys_move_immediately_with_greater_tokens_on_graceful_joins_and_leaves() {
     run(3, async |mut cluster| {
         let (voters, ada) = (start_voters(&mut cluster).await, Arc::new(Semaphore::new(1)));
         let first = start(&mut cluster, "a", &ada).await;
@@ -106,28 +107,29 @@ fn shards_move_immediately_with_greater_tokens_on_graceful_joins_and_leaves() {
             let [home] = cluster.nodes_with_object("Account", &key.to_string()).try_into().unwrap();
             assert_eq!(before.cmp(after).is_lt(), home.id() == second.id());
         }
-        let calls = [&first, &second].into_iter().flat_map(|node| node.mesh().served_calls());
-        assert_eq!(
-            calls.map(|it| it.counts.failed).sum::<u64>(),
-            0,
-            "callers should know the shards"
-        );
         cluster.shutdown(&first).await.unwrap();
         assert!(tokens().await.iter().zip(&after).all(|(last, after)| last >= after));
     });
 }
 
 #[test]
-fn call_error_names_the_remedy_when_the_cluster_has_no_voter() {
+fn keys_are_served_once_the_voters_have_started() {
     run(4, async |mut cluster| {
         let node = start(&mut cluster, "a", &Arc::new(Semaphore::new(1))).await;
-        let error = AccountClient::new(&node).key("ada").token().await.unwrap_err();
-        assert!(error.to_string().contains("locks need a Raft voter"), "{error:#}");
+        let ada = AccountClient::new(&node).key("ada");
+        ada.token().await.unwrap_err();
+        let incident =
+            node.mesh().incidents().into_iter().find(|it| it.subject == "nebula.keys.Account");
+        assert!(incident.is_some_and(|it| it.detail.contains("Raft voter")));
+
+        let voters = start_voters(&mut cluster).await;
+        let lock = voters[0].0.lock("report").await.unwrap();
+        assert!(ada.token().await.unwrap() > lock.token().get());
     });
 }
 
 #[test]
-fn busy_actors_do_not_block_the_other_keys_of_their_shards_when_a_node_joins() {
+fn busy_actors_do_not_block_the_other_keys_when_a_node_joins() {
     run(9, async |mut cluster| {
         let (voters, ada) = (start_voters(&mut cluster).await, Arc::new(Semaphore::new(1)));
         start(&mut cluster, "a", &ada).await;

@@ -1,4 +1,4 @@
-//! The timers of an exclusive service's actors continue after a planned move or a lost lock.
+//! The timers of actors continue after a planned move or a lapse of the lease.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -13,7 +13,7 @@ use tokio::time::sleep;
 
 use crate::fixture::{SECOND, run, start_group};
 
-#[service(global, keyed, timeout = "15s")]
+#[service(global, keyed)]
 trait Game {
     #[api]
     async fn play(&mut self, work: Duration);
@@ -42,15 +42,14 @@ async fn start(cluster: &mut Cluster, name: &str, ticks: &Ticks) -> TestNode {
         key.every(SECOND, Board::tick);
         std::future::ready(Ok::<_, String>(Board(key, Arc::clone(&ticks))))
     };
-    let node = cluster.node(name).start().await;
+    let node = cluster.node(name).with(|node| node.arbiter("voters")).start().await;
     let service = Service::keyed(load);
-    node.serve(service.reactivate_after_move().exclusive()).await.unwrap();
+    node.serve(service.reactivate_after_move()).await.unwrap();
     node
 }
 
-/// Some calls begin just before their shard moves, and pin it after its idle actors have left.
 #[test]
-fn idle_actors_are_reactivated_although_a_long_call_pins_their_shard() {
+fn idle_actors_are_reactivated_although_others_are_busy() {
     run(1, async |mut cluster| {
         let db = start_group(&mut cluster, &["db"], None).await.remove(0).0;
         cluster.everywhere().delay(ms(2));
@@ -94,7 +93,7 @@ fn idle_actors_are_reactivated_once_their_new_node_reaches_the_voters() {
         sleep(10 * SECOND).await;
         cluster.link(&new, &db).loss(1.0);
         sleep(40 * SECOND).await;
-        // The new node has lost its locks, so only the actors of the old one still tick.
+        // The new node has lost its lease, so only the actors of the old one still tick.
         ticks.lock().unwrap().clear();
         sleep(2 * SECOND).await;
         let moved = ticks.lock().unwrap().clone();
@@ -109,7 +108,7 @@ fn idle_actors_are_reactivated_once_their_new_node_reaches_the_voters() {
     });
 }
 
-/// The actors lose their locks while they are idle, run a timer or run a method. One is called
+/// The actors lose their lease while they are idle, run a timer or run a method. One is called
 /// during the outage, whose length exceeds the retries of a reactivation.
 #[test]
 fn timers_continue_after_an_outage_of_the_voters() {

@@ -1,5 +1,4 @@
-//! Actors that hold locks.
+//! Actors whose arbiter is the Raft voters.
 
 mod keyed;
-mod keyed_drain;
 mod keyed_timers;

@@ -15,10 +15,10 @@
 mod relocation;
 pub(crate) mod successors;
 
-use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::fmt;
 use std::future::{pending, ready};
+use std::iter::repeat_n;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -26,6 +26,7 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream, FuturesUnordered, StreamExt};
 use macula::rpc::Headers;
+use nebula_util::text::Safe;
 use tokio::time::sleep;
 
 use self::relocation::Relocator;
@@ -37,16 +38,15 @@ use super::{AttemptReply, ReplyClassifier};
 use crate::call::error::CallError;
 use crate::call::error::attempt::Executed;
 use crate::call::error::attempt_log::AttemptLog;
-use crate::call::error::candidate_report::CandidateReport;
+use crate::call::error::candidate_report::{CandidateReport, abridged};
 use crate::call::options::not_a_future::not_a_future;
 use crate::call::plan::calling_node::in_runtime;
 use crate::call::plan::observe::in_span;
 use crate::call::plan::proxy::{Launch, ProxyRoute, Relocated};
 use crate::call::plan::start::DeadlineMargin;
 use crate::call::quorum::fanout::FanoutKind;
-use crate::call::reply::fanout_error::{without_values, write_outcome};
+use crate::call::reply::fanout_error::{MAX_NAMES_IN_MESSAGE, without_values, write_outcome};
 use crate::call::reply::{Coverage, Entry, NodeRef, QuorumTally, Replies, ReplyHeadersByNode};
-use crate::contract::error::Error;
 
 /// Calls one target with a unicast call of its own. `rolling_upload` needs this, because each
 /// target reads its own input stream, so the targets cannot share a request.
@@ -121,7 +121,7 @@ impl<'a, T: Send + 'a, E: Send + 'a> Rolling<'a, T, E> {
     ///
     /// # Errors
     ///
-    /// Fails if the batch size is 0 or there is no target.
+    /// Fails if the batch size is 0, there is no target, or a member is missing.
     ///
     /// # Cancel safety
     ///
@@ -147,6 +147,19 @@ impl<'a, T: Send + 'a, E: Send + 'a> Rolling<'a, T, E> {
         }
         let (mut prepared, classifier) = call.prepare(FanoutKind::Rolling).await;
         let mut spans = ObserverSet::take(&mut prepared);
+        let Coverage { total, missing, .. } = &prepared.call.targets.coverage;
+        let present = prepared.call.targets.nodes.len();
+        if present > 0 && (present < *total || !missing.is_empty()) {
+            let count = missing.len().max(total.saturating_sub(present));
+            let names = missing.iter().map(|name| Safe(name).to_string());
+            let names = names.chain(repeat_n("an unnamed one".to_owned(), count - missing.len()));
+            let problem = format!(
+                "nothing was sent, because members are missing: {}; wait for them, exclude them with \
+                 a selector, or run `nebula forget`",
+                abridged(names, count, MAX_NAMES_IN_MESSAGE),
+            );
+            prepared = prepared.without_targets(&problem);
+        }
         if prepared.call.targets.nodes.is_empty() {
             let why = prepared.call.reject();
             spans.end();
@@ -191,7 +204,7 @@ impl<'a, T: Send + 'a, E: Send + 'a> IntoFuture for Rolling<'a, T, E> {
             let tally = QuorumTally { required, successes: call.successes };
             let mut replies = Replies::new(entries, Some(tally));
             replies.reply_headers = reply_headers;
-            replies.coverage = call.scheduler.coverage();
+            replies.coverage = call.scheduler.prepared.call.targets.coverage.clone();
 
             if call.scheduler.stop.is_none() {
                 Err(RollingError::Stopped(replies))
@@ -238,20 +251,6 @@ enum Progress {
 }
 
 impl<'a> RollingScheduler<'a> {
-    /// The coverage at the end of the call. An absent member may have returned before its turn.
-    fn coverage(&self) -> Coverage {
-        let targets = &self.prepared.call.targets;
-        let mut coverage = targets.coverage.clone();
-        if targets.replicas.is_some() {
-            let returned = targets.nodes.iter().zip(&self.nodes).filter(|(was, now)| was != now);
-            let returned = BTreeSet::from_iter(returned.map(|(was, _)| &*was.name));
-            let missing =
-                targets.coverage.missing.iter().filter(|name| !returned.contains(name.as_str()));
-            coverage.set_missing(missing.cloned().collect());
-        }
-        coverage
-    }
-
     /// Starts the attempt on a target, with its new route if it was looked up again.
     fn start(
         &mut self,
@@ -260,7 +259,7 @@ impl<'a> RollingScheduler<'a> {
     ) -> BoxFuture<'a, Progress> {
         let Self { prepared, nodes, unicast, .. } = self;
         let node = &nodes[index];
-        let unicast = unicast.as_mut().filter(|_| !prepared.call.targets.is_absent(node));
+        let unicast = unicast.as_mut();
         let started = match (unicast.zip(prepared.shared_call()), route) {
             // An upload makes a call of its own, if the route allows that.
             (Some((unicast, call)), route) => {
@@ -444,7 +443,7 @@ impl<T, E> RollingCall<'_, T, E> {
 pub enum RollingError<T, E = Infallible> {
     /// The batch size is 0, so nothing ran.
     EmptyBatch,
-    /// No node was eligible, so nothing ran.
+    /// No node was eligible, or a member was missing, so nothing ran.
     NoTarget(CandidateReport),
     /// More nodes failed than [`max_failures`](Rolling::max_failures) tolerates, or the
     /// [signal](Rolling::stop_on) came. A node that was never called has [`CallError::Cancelled`],
@@ -488,9 +487,3 @@ impl<T, E: fmt::Debug> fmt::Debug for RollingError<T, E> {
 }
 
 impl<T, E: fmt::Debug + fmt::Display> std::error::Error for RollingError<T, E> {}
-
-impl<T, E: fmt::Display> From<RollingError<T, E>> for Error {
-    fn from(error: RollingError<T, E>) -> Self {
-        Self::from_display(&error)
-    }
-}

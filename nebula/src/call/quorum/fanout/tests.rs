@@ -24,14 +24,15 @@ impl<T, E> FanoutMachine<T, E> {
 }
 
 #[test]
-fn fan_out_lists_a_repeated_target_once() {
-    let fanout = FanoutMachine::<u8, ()>::new(vec![node(1), node(2), node(1)], None);
+fn quorum_counts_a_repeated_target_once() {
+    let targets = vec![node(1), node(2), node(1)];
+    let fanout = FanoutMachine::<u8, ()>::quorum(targets, 2, |_| unreachable!()).unwrap();
     assert_eq!((fanout.targets.to_vec(), fanout.outstanding), (vec![node(1), node(2)], 2));
 }
 
 #[test]
 fn fanout_ignores_a_second_reply_of_a_node() {
-    let mut fanout = FanoutMachine::<u8, ()>::new(vec![node(1), node(2)], Some(1));
+    let mut fanout = FanoutMachine::<u8, ()>::new([node(1), node(2)].into(), Some(1));
     let denied = Err(CallError::Denied(AttemptLog::default()));
     assert_eq!(fanout.on_reply(1, denied, MS, true), None);
     assert_eq!(fanout.on_reply(1, Ok(1), MS, true), None, "duplicate reply");
@@ -42,7 +43,7 @@ fn fanout_ignores_a_second_reply_of_a_node() {
 #[test]
 fn fan_out_returns_one_entry_for_each_target_in_their_order() {
     let silent = |required| {
-        let mut fanout = FanoutMachine::<u8, ()>::new(vec![node(1), node(2), node(3)], required);
+        let mut fanout = FanoutMachine::<u8, ()>::new([node(1), node(2), node(3)].into(), required);
         fanout.on_reply(2, Ok(3), MS, true);
         fanout.on_reply(0, Ok(1), MS, false);
         let log = |_, node: &NodeRef| AttemptLog::from(attempt(&node.name, Executed::Unknown));
@@ -69,13 +70,6 @@ fn no_log(_: usize, _: &NodeRef) -> (Duration, AttemptLog) {
 fn all_without_a_target_is_an_error() {
     let why = || CandidateReport::new("Users", "find");
     assert_eq!(FanoutMachine::<(), ()>::all(vec![], why).unwrap_err(), NoTarget(why()));
-}
-
-#[test]
-fn all_calls_a_repeated_node_once() {
-    let twice = vec![node(1), node(1)];
-    let all = FanoutMachine::<(), ()>::all(twice, || unreachable!()).unwrap();
-    assert_eq!(*all.targets, [node(1)]);
 }
 
 #[test]
@@ -145,9 +139,7 @@ fn first_success_wins_and_the_last_failure_decides() {
 
 #[test]
 fn first_ignores_results_after_the_deadline() {
-    let twice = vec![node(1), node(1)];
-    let mut first = FanoutMachine::<u8, ()>::first(twice, || unreachable!()).unwrap();
-    assert_eq!(*first.targets, [node(1)]);
+    let mut first = FanoutMachine::<u8, ()>::first([node(1)], || unreachable!()).unwrap();
     first.on_deadline();
     assert_eq!(first.on_reply(0, Ok(1), MS, true), None);
     assert!(first.into_first(no_log).is_err());

@@ -2,16 +2,13 @@
 //!
 //! Guarantee: the same candidates, round-robin counter and random numbers give the same order.
 
-use std::cmp::Reverse;
 use std::time::Duration;
 
-use macula::identity::NodeId;
 use rand::seq::SliceRandom;
 use rand::{Rng, RngExt};
 
 use super::candidate::Candidate;
 use crate::contract::info::policy::Policy;
-use crate::contract::info::sticky_key::StickyKey;
 
 /// One in this many calls with [`Policy::Closest`] goes to a node whose round-trip time is unknown.
 const EXPLORE_ONE_IN: u32 = 16;
@@ -30,15 +27,10 @@ pub(super) fn sort(candidates: &mut [Candidate], policy: Policy, counter: u64, r
             Policy::Random => level.shuffle(rng),
             Policy::Closest => closest(level, rng),
             Policy::Sticky(key) | Policy::StickyBounded(key) | Policy::Pinned(key) => {
-                level.sort_by_cached_key(|candidate| rendezvous(key, candidate.node));
+                level.sort_by_cached_key(|candidate| key.rank(&candidate.node));
             }
         }
     }
-}
-
-/// Rendezvous hashing: the highest weight comes first, and ties go to the lower id.
-pub(super) fn rendezvous(key: StickyKey, node: NodeId) -> impl Ord {
-    (Reverse(key.weight(&node)), node)
 }
 
 /// Moves the local node to the front, and returns the others.

@@ -1,3 +1,4 @@
+use macula::identity::NodeId;
 use proptest::prelude::*;
 use rand::SeedableRng;
 use rand::rngs::SmallRng;

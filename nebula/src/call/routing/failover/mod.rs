@@ -151,8 +151,8 @@ pub(crate) enum RetryLimit {
 pub(crate) struct FailoverMachine {
     pub(crate) idempotent: bool,
     pub(crate) waits_for_capacity: bool,
-    /// The call goes to an actor. All nodes but its owner reject it, so the rejections of one round
-    /// count as one attempt. That leaves the caller time to learn of a new owner.
+    /// The call goes to an actor. All nodes but its owner reject it, and after a crash it has none
+    /// for seconds. So only the deadline limits the attempts that have not run.
     pub(crate) is_pinned: bool,
     /// The sum of the backoffs while waiting for capacity, in milliseconds.
     waited_ms: u32,
@@ -308,13 +308,14 @@ impl FailoverMachine {
         let is_capacity_wait = awaits_capacity && failed.executed == Executed::No;
         let is_free_rejection = failed.is_rejected
             && (failed.waits_until_accepted || decision == RetryDecision::TryNext);
-        let is_free = is_capacity_wait || is_free_rejection;
+        let seeks_owner =
+            self.is_pinned && failed.executed == Executed::No && failed.overload_delay.is_none();
+        let is_free = is_capacity_wait || is_free_rejection || seeks_owner;
         if !is_free && !budget.withdraw() {
             return self.give_up(RetryLimit::Budget);
         }
 
         // Neither a wait for capacity nor the search for an actor's owner uses up attempts.
-        let seeks_owner = self.is_pinned && has_next && is_free && failed.executed == Executed::No;
         self.attempts += u32::from(!is_capacity_wait && !seeks_owner);
         self.charged += u32::from(!is_free);
 

@@ -236,13 +236,16 @@ fn hedge_does_not_exceed_a_share() {
 }
 
 #[test]
-fn rejections_of_a_keyed_call_count_once_per_round() {
+fn only_the_deadline_limits_the_rejections_of_a_keyed_call() {
     let rejected = RetryInfo::from_error(&RpcError::Draining, Executed::No, true);
     let aborted = RetryInfo::from_error(&RpcError::Aborted, Executed::Unknown, true);
     let charged = RetryInfo { is_rejected: false, ..rejected };
-    for (is_pinned, failed, expected) in
-        [(false, rejected, 32), (true, rejected, 94), (true, aborted, 32), (true, charged, 32)]
-    {
+    for (is_pinned, failed, expected) in [
+        (false, rejected, Some(32)),
+        (true, rejected, None),
+        (true, aborted, Some(32)),
+        (true, charged, None),
+    ] {
         let caller = Caller::new(3);
         let mut route = caller.route();
         route.failover.is_pinned = is_pinned;
@@ -254,6 +257,6 @@ fn rejections_of_a_keyed_call_count_once_per_round() {
             let decision = route.after_failure(&caller, failed, MS, caller.now + SECOND, false);
             decision == Some(RetryDecision::GiveUp)
         });
-        assert_eq!(attempts, Some(expected));
+        assert_eq!(attempts, expected);
     }
 }

@@ -21,7 +21,9 @@ use macula::directory::{MAX_SERVICES, NodeRecord};
 use serde::{Deserialize, Serialize};
 
 use super::{Departure, DepartureTable};
-use crate::cluster::logic::contact::MINORITY_LEASE;
+
+/// How long a lost provider that resynchronizes stays in its roster, where operators see it.
+const RESYNCING_RETENTION: Duration = Duration::from_secs(60);
 use crate::contract::info::is_internal_service;
 
 /// The application's services that the node advertises or has withdrawn.
@@ -179,9 +181,6 @@ impl DepartureTable {
     /// Releases lost nodes from the services that resynchronize, have no replica count, and pass
     /// `is_served`. Such a node reloads its state if it returns, and an autoscaler need not replace
     /// it. Returns whether a roster has changed.
-    ///
-    /// The other providers report a lost node to callers for up to `MINORITY_LEASE`, so it is not
-    /// released before then.
     pub(crate) fn release_resyncing(
         &mut self,
         is_served: impl Fn(u64) -> bool,
@@ -189,8 +188,8 @@ impl DepartureTable {
     ) -> bool {
         let mut has_released = false;
         for (departure, lost_at) in self.by_name.values_mut() {
-            let is_leased = now.saturating_sub(*lost_at) < MINORITY_LEASE;
-            if is_leased || departure.membership.resyncing.is_empty() {
+            let is_recent = now.saturating_sub(*lost_at) < RESYNCING_RETENTION;
+            if is_recent || departure.membership.resyncing.is_empty() {
                 continue;
             }
 

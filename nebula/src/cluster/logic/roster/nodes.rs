@@ -6,8 +6,6 @@
 
 use std::collections::BTreeSet;
 
-use macula::directory::standing::ResyncPhase;
-
 use crate::cluster::logic::departures::Departure;
 
 /// The state of a member of a roster. Of two nodes with one name, the state that is listed first
@@ -56,14 +54,14 @@ pub(crate) struct KnownNode {
     pub(crate) replicas: u16,
     /// The tag that it declares as its replica group.
     pub(crate) group: Option<String>,
-    /// Set if its service resynchronizes. A lost node is idle.
-    pub(crate) resync: Option<ResyncPhase>,
+    /// Whether its service resynchronizes.
+    pub(crate) resyncs: bool,
 }
 
 impl KnownNode {
     /// A node that declares nothing.
     pub(crate) fn new(name: &str, tags: BTreeSet<String>, relation: Relation) -> Self {
-        Self { name: name.to_owned(), tags, relation, replicas: 0, group: None, resync: None }
+        Self { name: name.to_owned(), tags, relation, replicas: 0, group: None, resyncs: false }
     }
 
     /// A departed node as a lost member of the service, or as unrelated if it was lost without
@@ -82,9 +80,9 @@ impl KnownNode {
 
     /// A departed node as a lost member of the service.
     fn lost(departure: &Departure, service: u64) -> Self {
-        let resync = departure.resyncs(service).then_some(ResyncPhase::Idle);
+        let resyncs = departure.resyncs(service);
         let relation = Relation::Member(MemberState::Lost);
-        Self { relation, resync, ..Self::last_of_group(departure, service) }
+        Self { relation, resyncs, ..Self::last_of_group(departure, service) }
     }
 
     /// A departed node whose declaration still applies, because its group has no other member.

@@ -10,6 +10,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use nebula_util::discard::Discard as _;
 use nebula_util::panics::panicked;
+use nebula_util::task;
 use nebula_util::text::Safe;
 use nebula_util::wait::{deadline_after, or_pending};
 use tokio::task::AbortHandle;
@@ -56,7 +57,7 @@ impl Children {
             on_escalate: Some(Box::new(on_escalate)),
         };
         (0..count).for_each(|index| driver.start(index));
-        let task = (count > 0).then(|| tokio::spawn(driver.run(stop.clone()).boxed()));
+        let task = (count > 0).then(|| task::spawn(driver.run(stop.clone()).boxed()));
         Ok(ChildrenHandle { stop, stop_all, task: task.map(AbortOnDropHandle::new) })
     }
 }
@@ -140,7 +141,7 @@ impl SupervisorTask {
         let future = catch_unwind(AssertUnwindSafe(|| (slot.child.factory)(token.clone())));
         let body = future.unwrap_or_else(|panic| ready(Err(panicked(panic))).boxed());
         let caught = AssertUnwindSafe(body).catch_unwind();
-        let task = tokio::spawn(caught.map(|exit| exit.map_err(panicked).flatten()).boxed());
+        let task = task::spawn(caught.map(|exit| exit.map_err(panicked).flatten()).boxed());
         slot.stop = Some((token, task.abort_handle()));
         let exit = AbortOnDropHandle::new(task).map(move |joined| {
             let result = joined.unwrap_or_else(|_| Err("task was aborted".into()));

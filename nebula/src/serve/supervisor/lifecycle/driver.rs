@@ -16,6 +16,7 @@ use std::time::SystemTime;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use nebula_util::discard::Discard as _;
+use nebula_util::task;
 use nebula_util::wait::or_pending;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::AbortHandle;
@@ -78,7 +79,7 @@ pub(super) fn spawn(
         waiters: Vec::new(),
         finished: false,
     };
-    tokio::spawn(driver.run(commands).boxed()).abort_handle()
+    task::spawn(driver.run(commands).boxed()).abort_handle()
 }
 
 struct LifecycleDriver {

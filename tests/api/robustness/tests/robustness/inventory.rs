@@ -27,7 +27,7 @@ const NOT_SETTINGS: &str = "ConcurrencyLimits::method ConcurrencyLimits::service
     EventCursor::advance EventCursor::get EventCursor::is_past Gate::adaptive_limit Gate::backlog \
     Gate::flow EventSet::insert EventSet::remove EventSet::first OpaqueEvents::begin_import \
     OpaqueEvents::skip_to OpaqueEvents::report_group_loss EventSet::contains \
-    NodeRecord::resync_phase NodeRecord::standing \
+    NodeRecord::resyncs NodeRecord::standing \
     Permit::observe Method::new \
     View::providers View::provider_list \
     Request::new NodeBuilder::random_seed MemoryNetwork::new Cluster::new run \

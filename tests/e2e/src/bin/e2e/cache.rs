@@ -1,5 +1,5 @@
 //! `e2e cache NAME ADDRESS DIRECTORY`: a server of the example `cache`, with that example's variables
-//! `DATABASE_URL` and `HTTP`. It exits with its parent.
+//! `DATABASE_URL` and `HTTP`, and with `ARBITER`. It exits with its parent.
 
 use std::env;
 use std::io::{Write as _, stderr, stdout};
@@ -7,7 +7,6 @@ use std::path::Path;
 
 use anyhow::bail;
 use cache::database::Database;
-use cache::flags::Cache;
 use e2e::Lifeline;
 use nebula::Node;
 use tokio::net::TcpListener;
@@ -23,7 +22,7 @@ pub(crate) async fn start(args: &[String]) -> anyhow::Result<()> {
     // A link would bypass a firewall that goes by this node's address.
     let node = Node::builder(name).realm("test").tcp_links(false).unix_links(false);
     let node = node.listen(addr.parse()?).runtime_dir(Path::new(dir).join("run"));
-    let node = node.serve(Cache::service(database.clone())).start().await?;
+    let node = node.arbiter(env::var("ARBITER")?).start().await?;
     writeln!(stdout(), "ready {} {}", node.local_addr(), node.id())?;
     tokio::select! {
         () = lifeline.closed() => node.shutdown().await?,

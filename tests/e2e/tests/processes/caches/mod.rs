@@ -1,6 +1,6 @@
 //! Servers of the example `cache`, each under a new name, scale, roll, freeze, are partitioned and
-//! are killed under load. No read may be older than a complete write, and writes must become complete
-//! again without an operator. The network is a namespace that the test creates.
+//! are killed under load. No read may fail or be older than a confirmed write, and each write must be
+//! confirmed without an operator. The network is a namespace that the test creates.
 
 mod traffic;
 
@@ -8,24 +8,22 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cache::flags::FlagsClient;
-use e2e::{Figures, PATIENCE, Process, Site, home, until};
+use e2e::{Process, Site, home, until};
 use futures_util::future::join_all;
 use nebula::Node;
+use nebula_voter::Voter;
 use test_support::by_profile;
 use test_support::postgres::Postgres;
 use tokio::time::{Instant, sleep};
 
-use self::Fault::{Freeze, Kill, Partition};
-use self::Step::{Fail, Outlast, Roll, Scale};
+use self::Fault::{Freeze, Kill, Partition, Reject};
+use self::Step::{Fail, KillAll, Outlast, Roll, Scale};
 use self::traffic::{Health, Traffic, request};
 use crate::link_faults::{IN_NAMESPACE, nft, rerun_in_namespace};
 
-/// How long a server may still answer its own clients from old state after it has reconnected.
-const RECONNECTION_TIME: Duration = Duration::from_secs(3);
-
-/// After this time, a write is complete without a server that has failed.
-const EXCLUSION_TIME: Duration = Duration::from_secs(25);
+/// The longest time that a write may take.
+const MAX_WRITE_TIME: Duration = Duration::from_secs(20);
+const VOTERS: [&str; 3] = ["db-1", "db-2", "db-3"];
 
 #[derive(Clone, Copy, Debug)]
 enum Step {
@@ -34,29 +32,36 @@ enum Step {
     Roll,
     /// Each fault hits one server, for this many seconds.
     Fail(&'static [Fault], u64),
-    /// The same, but until writes are complete without those servers.
+    /// The same, but until a write is confirmed without those servers.
     Outlast(&'static [Fault]),
+    /// Kills all servers, and starts this many.
+    KillAll(usize),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Fault {
     Freeze,
+    /// A firewall drops the packets from and to the server.
     Partition,
+    /// It answers them with "port unreachable".
+    Reject,
     /// No server replaces it, except by a later step.
     Kill,
 }
 
-const SHORT: &[Step] = &[Scale(2), Roll, Scale(7), Outlast(&[Freeze, Partition, Kill]), Scale(2)];
+const SHORT: &[Step] =
+    &[Scale(1), Roll, Scale(9), Outlast(&[Freeze, Partition, Reject, Kill]), Scale(2), KillAll(2)];
 
 #[rustfmt::skip]
 const FULL: &[Step] = &[
-    Scale(2), Roll, Scale(8), Roll,
+    Scale(1), Roll, Scale(9), Roll,
     Fail(&[Freeze], 1), Fail(&[Freeze], 2), Fail(&[Freeze], 4), Fail(&[Freeze, Freeze], 8),
-    Fail(&[Partition], 2), Fail(&[Partition], 8), Fail(&[Kill], 0), Scale(8),
-    Outlast(&[Freeze, Partition, Kill]), Scale(5),
+    Fail(&[Partition], 2), Fail(&[Partition], 8), Fail(&[Reject], 2), Fail(&[Reject], 11),
+    Fail(&[Kill], 0), Scale(8),
+    Outlast(&[Freeze, Partition, Reject, Kill]), KillAll(5),
     Fail(&[Freeze], 14), Fail(&[Freeze, Partition], 40), Fail(&[Kill, Kill], 0), Roll,
     Outlast(&[Partition]), Scale(2),
-    Fail(&[Freeze], 5), Outlast(&[Freeze]), Outlast(&[Partition]), Outlast(&[Kill]), Scale(4),
+    Fail(&[Freeze], 5), Outlast(&[Freeze]), Outlast(&[Partition]), Outlast(&[Reject]), Outlast(&[Kill]), KillAll(4),
 ];
 
 struct Server {
@@ -67,7 +72,8 @@ struct Server {
 struct Deployment {
     site: Site,
     database_url: String,
-    caller: Node,
+    arbiter: String,
+    postgres: Postgres,
     traffic: Arc<Traffic>,
     /// The oldest first.
     servers: Vec<Server>,
@@ -88,6 +94,13 @@ impl Deployment {
             }
             Fail(faults, seconds) => self.fail(faults, Some(Duration::from_secs(seconds))).await,
             Outlast(faults) => self.fail(faults, None).await,
+            KillAll(wanted) => {
+                self.fail(&vec![Kill; count], Some(Duration::ZERO)).await;
+                let lost_at = Instant::now();
+                self.add(wanted).await;
+                self.traffic.write_quiet_flag().await;
+                assert!(lost_at.elapsed() < MAX_WRITE_TIME, "{:?}", lost_at.elapsed());
+            }
         }
     }
 
@@ -104,6 +117,7 @@ impl Deployment {
         let http = SocketAddr::from((Ipv4Addr::LOCALHOST, 8000 + number));
         let process = self.site.serve_with(&name, home(), |command| {
             command.env("DATABASE_URL", &self.database_url).env("HTTP", http.to_string());
+            command.env("ARBITER", &self.arbiter);
         });
         let process = process.await;
         self.traffic.set(&name, http, Health::Healthy);
@@ -116,6 +130,7 @@ impl Deployment {
     async fn retire(&mut self, count: usize) {
         let stop = async |Server { process, .. }| {
             self.traffic.remove(process.name());
+            self.traffic.flush_writes().await;
             assert!(process.terminate().await.success());
         };
         join_all(self.servers.drain(..count).map(stop)).await;
@@ -127,7 +142,7 @@ impl Deployment {
             Vec::from_iter(faults.iter().copied().zip(self.servers.drain(..faults.len())));
         for (_, server) in &victims {
             self.traffic.fill_quiet_flag(server.http).await;
-            self.traffic.set(server.process.name(), server.http, Health::Frozen);
+            self.traffic.set(server.process.name(), server.http, Health::Faulty);
         }
         self.traffic.flush_writes().await;
 
@@ -135,14 +150,12 @@ impl Deployment {
         for (fault, server) in victims {
             let (name, ip) = (server.process.name(), server.process.addr().ip());
             match fault {
-                Freeze => {
-                    frozen.push(server.process.freeze().await);
-                    self.traffic.set(name, server.http, Health::Frozen);
-                }
-                Partition => {
-                    self.traffic.set(name, server.http, Health::Partitioned);
-                    let add = "add rule ip cut input";
-                    nft(&format!("{add} ip saddr {ip} drop; {add} ip daddr {ip} drop")).await;
+                Freeze => frozen.push(server.process.freeze().await),
+                Partition | Reject => {
+                    let verdict = if fault == Reject { "meta l4proto udp reject" } else { "drop" };
+                    for end in ["saddr", "daddr"] {
+                        nft(&format!("add rule ip cut input ip {end} {ip} {verdict}")).await;
+                    }
                 }
                 Kill => {
                     self.traffic.remove(name);
@@ -150,73 +163,94 @@ impl Deployment {
                     continue;
                 }
             }
-            survivors.push((fault, server));
+            survivors.push(server);
         }
 
         match time {
             Some(time) => sleep(time).await,
-            None => drop(self.wait_for_complete_writes().await),
-        }
-
-        // A shorter fault leaves the write incomplete, and would last longer than it should.
-        if time.is_none_or(|time| time > EXCLUSION_TIME) {
-            self.traffic.write_quiet_flag().await;
+            None => self.traffic.write_quiet_flag().await,
         }
 
         nft("flush chain ip cut input").await;
         join_all(frozen.into_iter().map(|process| process.thaw())).await;
-        join_all(survivors.iter().map(|(fault, server)| self.readmit(*fault, server))).await;
-        self.servers.extend(survivors.into_iter().map(|(_, server)| server));
-    }
-
-    /// Writes go through the server again once it is back in the cluster.
-    async fn readmit(&self, fault: Fault, server: &Server) {
-        let name = server.process.name();
-        let flags = FlagsClient::new(&self.caller);
-        let answers = async || flags.get("0".into()).to(name).timeout(PATIENCE / 100).await.is_ok();
-        until("a server is back in the cluster", answers).await;
-        if fault == Partition {
-            sleep(RECONNECTION_TIME).await;
+        for server in survivors {
+            self.traffic.set(server.process.name(), server.http, Health::Healthy);
+            self.servers.push(server);
         }
-        self.traffic.set(name, server.http, Health::Healthy);
     }
 
-    async fn wait_for_complete_writes(&self) -> Duration {
+    /// A server that never cached would pass all other checks.
+    async fn wait_for_hits(&self) {
+        let read = async || {
+            let reads =
+                self.servers.iter().map(|server| request(server.http, "GET /flags/probe", ""));
+            Vec::from_iter(join_all(reads).await.into_iter().map(Result::unwrap))
+        };
+        let bypass = "INSERT INTO flags VALUES ('probe', random()::text)
+            ON CONFLICT (name) DO UPDATE SET value = excluded.value";
+        until("all servers have hits", async || {
+            let before = read().await;
+            self.postgres.sql("shop", bypass);
+            read().await == before
+        })
+        .await;
+    }
+
+    async fn wait_for_confirmed_writes(&self) {
         let began = Instant::now();
-        until("writes are complete", async || self.traffic.has_completed_since(began)).await;
-        began.elapsed()
+        until("writes are confirmed", async || self.traffic.has_confirmed_since(began)).await;
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs root, iproute2, nftables and Postgres"]
-async fn no_cache_serves_a_value_that_a_complete_call_has_invalidated() {
+async fn start_voter(site: &Site, name: &str) -> Node {
+    let node = site.node(name).listen(home()).tcp_links(false).unix_links(false);
+    let node = node.start().await.unwrap();
+    Voter::in_memory().among(VOTERS).start_on(&node).await.unwrap();
+    node
+}
+
+async fn run(has_voters: bool) {
     if std::env::var_os(IN_NAMESPACE).is_none() {
         return rerun_in_namespace();
     }
     nft("add table ip cut; add chain ip cut input { type filter hook input priority 0; }").await;
     let (dir, postgres) = (tempfile::tempdir().unwrap(), Postgres::for_test());
     let site = Site::new(dir.path(), env!("CARGO_BIN_EXE_e2e")).subcommand("cache");
-    let caller = site.node("caller").listen(home()).tcp_links(false).unix_links(false);
-    let caller = caller.start().await.unwrap();
-    let (traffic, mut tasks) = Traffic::start(FlagsClient::new(&caller));
-    let database_url = postgres.database("shop");
-    let mut deployment =
-        Deployment { site, database_url, caller, traffic, servers: Vec::new(), started: 0 };
+    let voters = VOTERS.iter().filter(|_| has_voters).map(|name| start_voter(&site, name));
+    let _voters = join_all(voters).await;
 
-    let mut recoveries = Vec::new();
+    let (traffic, mut tasks) = Traffic::start();
+    let database_url = postgres.database("shop");
+    let arbiter = if has_voters { "voters".to_owned() } else { database_url.clone() };
+    let servers = Vec::new();
+    let mut deployment =
+        Deployment { site, database_url, arbiter, postgres, traffic, servers, started: 0 };
+
     for step in by_profile(SHORT, SHORT, FULL) {
         let began = Instant::now();
         deployment.apply(*step).await;
-        let recovery = deployment.wait_for_complete_writes().await;
-        println!("{step:?}: {:.1?}, of which {recovery:.1?} for complete writes", began.elapsed());
-        recoveries.push(recovery);
-
+        deployment.wait_for_confirmed_writes().await;
+        deployment.wait_for_hits().await;
         assert!(tasks.try_join_next().is_none(), "the traffic has stopped");
-        assert_eq!(deployment.traffic.counts.lock().violations, [""; 0], "{step:?}");
+
+        let counts = deployment.traffic.counts.lock();
+        println!("{step:?}: {:.1?}; {counts:?}", began.elapsed());
+        assert_eq!(counts.violations, [""; 0], "{step:?}");
+        assert!(counts.slowest_write < MAX_WRITE_TIME, "{step:?}");
     }
 
     let counts = deployment.traffic.counts.lock();
-    println!("{} servers; {counts:?}; recovery: {}", deployment.started, Figures::of(recoveries));
-    assert!(counts.reads_after_missed_writes > 0, "no frozen server was put to the test");
+    assert!(counts.reads_after_missed_writes > 0, "no faulty server was put to the test");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root, iproute2, nftables and Postgres"]
+async fn no_read_is_stale_or_fails_with_postgres_as_the_arbiter() {
+    run(false).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root, iproute2, nftables and Postgres"]
+async fn no_read_is_stale_or_fails_with_voters_as_the_arbiter() {
+    run(true).await;
 }

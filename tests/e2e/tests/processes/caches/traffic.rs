@@ -1,4 +1,4 @@
-//! Reads and writes flags over HTTP, and checks each read against the writes that were complete when
+//! Reads and writes flags over HTTP, and checks each read against the writes that were confirmed when
 //! it began.
 
 use std::collections::BTreeMap;
@@ -9,7 +9,6 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use cache::flags::FlagsClient;
 use e2e::PATIENCE;
 use nebula::extend::util::Mutex;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -28,23 +27,18 @@ const WRITE_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Health {
     Healthy,
-    /// Its reads wait in its socket, so they are the first thing that it handles afterwards.
-    Frozen,
-    /// The guarantee does not cover its own HTTP clients.
-    Partitioned,
+    /// It gets reads, but no writes. Those of a frozen server wait in its socket, so they are the first
+    /// thing that it handles afterwards.
+    Faulty,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Counts {
-    pub(super) complete_writes: usize,
-    pub(super) incomplete_writes: usize,
-    pub(super) fresh_reads: usize,
-    /// By whether the server was healthy when the read began.
-    pub(super) failed_reads_of_healthy: usize,
-    pub(super) failed_reads_of_faulty: usize,
-    /// The reads that a frozen server got after it had missed a complete write, and has answered.
+    pub(super) writes: usize,
+    pub(super) slowest_write: Duration,
+    pub(super) reads: usize,
+    /// The reads that a faulty server got after it had missed a confirmed write.
     pub(super) reads_after_missed_writes: usize,
-    pub(super) stale_reads_in_partitions: usize,
     pub(super) violations: Vec<String>,
 }
 
@@ -64,10 +58,8 @@ struct Target {
 #[derive(Default)]
 pub(super) struct Traffic {
     targets: Mutex<BTreeMap<String, Target>>,
-    /// The latest complete write of each flag.
-    complete: Mutex<[Write; FLAGS]>,
-    /// When the latest complete write through each server began.
-    completed_by: Mutex<BTreeMap<String, Instant>>,
+    /// The latest confirmed write of each flag.
+    confirmed: Mutex<[Write; FLAGS]>,
     /// Each write holds this for reading.
     writes: RwLock<()>,
     last_value: AtomicU64,
@@ -75,13 +67,13 @@ pub(super) struct Traffic {
 }
 
 impl Traffic {
-    /// Runs until the tasks are dropped. `caller` is a member that is never partitioned.
-    pub(super) fn start(caller: FlagsClient) -> (Arc<Self>, JoinSet<()>) {
+    /// Runs until the tasks are dropped.
+    pub(super) fn start() -> (Arc<Self>, JoinSet<()>) {
         let (traffic, mut tasks) = (Arc::new(Self::default()), JoinSet::new());
         for flag in (0..FLAGS).filter(|flag| *flag != QUIET_FLAG) {
             tasks.spawn(Arc::clone(&traffic).keep_writing(flag));
         }
-        tasks.spawn(Arc::clone(&traffic).keep_reading(caller));
+        tasks.spawn(Arc::clone(&traffic).keep_reading());
         (traffic, tasks)
     }
 
@@ -90,7 +82,7 @@ impl Traffic {
     }
 
     /// Waits for the writes in flight. On a server that is about to fail, a write could be stored after
-    /// its successor, or be complete only on the wrong side of a partition.
+    /// its successor.
     pub(super) async fn flush_writes(&self) {
         drop(self.writes.write().await);
     }
@@ -99,12 +91,9 @@ impl Traffic {
         self.targets.lock().remove(name);
     }
 
-    /// Whether each busy flag, and each healthy server, has had a complete write that began after `time`.
-    pub(super) fn has_completed_since(&self, time: Instant) -> bool {
-        let healthy = self.healthy();
-        let completed_by = self.completed_by.lock();
-        healthy.iter().all(|(name, _)| completed_by.get(name).is_some_and(|began| *began > time))
-            && self.complete.lock()[QUIET_FLAG + 1..].iter().all(|write| write.began > Some(time))
+    /// Whether each busy flag has had a confirmed write that began after `time`.
+    pub(super) fn has_confirmed_since(&self, time: Instant) -> bool {
+        self.confirmed.lock()[QUIET_FLAG + 1..].iter().all(|write| write.began > Some(time))
     }
 
     fn healthy(&self) -> Vec<(String, SocketAddr)> {
@@ -140,17 +129,18 @@ impl Traffic {
         let began = Instant::now();
 
         let response = request(http, &format!("PUT /flags/{flag}"), &value.to_string()).await;
-        if response.is_ok_and(|(status, _)| status == 204) {
-            self.complete.lock()[flag] = Write { value, began: Some(began) };
-            self.completed_by.lock().insert(name, began);
-            self.counts.lock().complete_writes += 1;
+        let mut counts = self.counts.lock();
+        if matches!(response, Ok((204, _))) {
+            self.confirmed.lock()[flag] = Write { value, began: Some(began) };
+            counts.writes += 1;
+            counts.slowest_write = counts.slowest_write.max(began.elapsed());
         } else {
-            self.counts.lock().incomplete_writes += 1;
+            counts.violations.push(format!("a write through {name} has failed: {response:?}"));
         }
     }
 
-    /// Reads from each server in turn over HTTP and by a call, without waiting for earlier reads.
-    async fn keep_reading(self: Arc<Self>, caller: FlagsClient) {
+    /// Reads from each server in turn, without waiting for earlier reads.
+    async fn keep_reading(self: Arc<Self>) {
         let mut reads = JoinSet::new();
         for round in 0..usize::MAX {
             sleep(READ_INTERVAL).await;
@@ -158,44 +148,35 @@ impl Traffic {
                 read.unwrap();
             }
             for name in self.targets.lock().keys() {
-                let caller = (round % 4 == 0).then(|| caller.clone());
-                reads.spawn(Arc::clone(&self).read(name.clone(), round % FLAGS, caller));
+                reads.spawn(Arc::clone(&self).read(name.clone(), round % FLAGS));
             }
         }
     }
 
-    async fn read(self: Arc<Self>, name: String, flag: usize, caller: Option<FlagsClient>) {
+    async fn read(self: Arc<Self>, name: String, flag: usize) {
         let target = |it: &Target| (it.http, it.health, it.since);
         let Some((http, health, since)) = self.targets.lock().get(&name).map(target) else {
             return;
         };
-        let floor = self.complete.lock()[flag];
+        let floor = self.confirmed.lock()[flag];
 
-        let value = match &caller {
-            Some(caller) => caller.get(flag.to_string()).to(&*name).no_wait().await.ok(),
-            None => match request(http, &format!("GET /flags/{flag}"), "").await {
-                Ok((200, value)) => Some(Some(value)),
-                Ok((404, _)) => Some(None),
-                _ => None,
-            },
-        };
-
+        let response = request(http, &format!("GET /flags/{flag}"), "").await;
+        let is_running = self.targets.lock().contains_key(&name);
         let mut counts = self.counts.lock();
-        let Some(value) = value else {
-            counts.failed_reads_of_healthy += usize::from(health == Health::Healthy);
-            counts.failed_reads_of_faulty += usize::from(health != Health::Healthy);
-            return;
+        let value: u64 = match response {
+            Ok((200, value)) => value.parse().unwrap(),
+            Ok((404, _)) => 0,
+            failure => {
+                counts.violations.extend(is_running.then(|| format!("{name}: {failure:?}")));
+                return;
+            }
         };
-        let value: u64 = value.map_or(0, |value| value.parse().unwrap());
-        if value >= floor.value {
-            let has_missed = health == Health::Frozen && floor.began > Some(since);
-            counts.reads_after_missed_writes += usize::from(has_missed);
-            counts.fresh_reads += 1;
-        } else if health == Health::Partitioned && caller.is_none() {
-            counts.stale_reads_in_partitions += 1;
-        } else {
-            let (path, floor) = (if caller.is_some() { "a call" } else { "HTTP" }, floor.value);
-            counts.violations.push(format!("{name}, by {path}: flag {flag} is {value} < {floor}"));
+
+        let has_missed = health == Health::Faulty && floor.began > Some(since);
+        counts.reads_after_missed_writes += usize::from(has_missed);
+        counts.reads += 1;
+        if value < floor.value {
+            counts.violations.push(format!("{name}: flag {flag} is {value} < {}", floor.value));
         }
     }
 }

@@ -8,7 +8,7 @@ use nebula::extend::util::Mutex;
 use nebula::prelude::*;
 use nebula_jobs::testing::MemoryStore;
 use nebula_voter::Voter;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::RELOAD_TIME;
 use super::shop::*;
@@ -52,7 +52,7 @@ impl Drop for Basket {
     }
 }
 
-async fn serve_carts(node: &Node, host: u32, census: &Arc<Mutex<Census>>, is_exclusive: bool) {
+async fn serve_carts(node: &Node, host: u32, census: &Arc<Mutex<Census>>) {
     let census = Arc::clone(census);
     let carts = Service::keyed(move |key: String| {
         let mut counted = census.lock();
@@ -62,7 +62,7 @@ async fn serve_carts(node: &Node, host: u32, census: &Arc<Mutex<Census>>, is_exc
         counted.live.push(key.clone());
         std::future::ready(Ok::<_, nebula::Error>(Basket { key, host, census: census.clone() }))
     });
-    node.serve(if is_exclusive { carts.exclusive() } else { carts }).await.unwrap();
+    node.serve(carts).await.unwrap();
 }
 
 async fn hosts(caller: &Node) -> Vec<Option<u32>> {
@@ -85,19 +85,19 @@ async fn singleton_without_a_grant_does_not_get_the_lock() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn holder_that_ignores_the_loss_of_its_grant_loses_the_locks() {
+async fn holder_that_ignores_the_loss_of_its_grant_loses_the_lock_or_lease() {
     for is_singleton in [true, false] {
         let mut shop = Shop::new();
-        let db = shop.unconfined("member/db-1").start().await.unwrap();
+        let db = shop.unconfined("member/db-1").arbiter("voters").start().await.unwrap();
         let _voter = Voter::in_memory().among(["db-1"]).start_on(&db).await.unwrap();
         let web = shop.unconfined("member/web").start().await.unwrap();
-        let rogue = shop.unconfined("member/rogue").start().await.unwrap();
+        let rogue = shop.unconfined("member/rogue").arbiter("voters").start().await.unwrap();
         let census = Arc::default();
         let serve = async |node: &Node, host| {
             if is_singleton {
                 node.serve(Service::new(Ledger(host)).singleton()).await.unwrap();
             } else {
-                serve_carts(node, host, &census, true).await;
+                serve_carts(node, host, &census).await;
             }
             sleep(25 * SECOND).await;
             if is_singleton {
@@ -142,13 +142,14 @@ async fn rollout_of_a_serve_rule_gives_no_key_two_actors() {
     let removed = shop.unconfined("member/db-2").start().await.unwrap();
     let early = shop.unconfined("member/web-1").start().await.unwrap();
     let late = shop.unconfined("member/web-2").start().await.unwrap();
-    serve_carts(&kept, 1, &census, false).await;
-    serve_carts(&removed, 2, &census, false).await;
+    serve_carts(&kept, 1, &census).await;
+    serve_carts(&removed, 2, &census).await;
     shop.reload(&[&kept, &removed, &early, &late], CARTS).await;
     assert!(hosts(&late).await.contains(&Some(2)));
 
     let load = async |caller| {
-        for _ in 0..120 {
+        let end = Instant::now() + 40 * SECOND;
+        while Instant::now() < end {
             hosts(caller).await;
             sleep(SECOND / 3).await;
         }
@@ -156,6 +157,7 @@ async fn rollout_of_a_serve_rule_gives_no_key_two_actors() {
     let policy = CARTS.replace("@db-*", "@db-1");
     let updated = [&kept, &early];
     tokio::join!(shop.reload(&updated, &policy), load(&early), load(&late));
+    shop.reload(&[&removed, &late], &policy).await;
     assert_eq!(census.lock().duplicates, [""; 0]);
     assert_eq!([hosts(&early).await, hosts(&late).await], [[Some(1); 12]; 2]);
 }
@@ -166,7 +168,7 @@ async fn only_administrators_get_the_keys_of_actors() {
     let db = shop.unconfined("member/db-1").start().await.unwrap();
     let web = shop.unconfined("member/web").start().await.unwrap();
     let admin = shop.unconfined("admin/ada").start().await.unwrap();
-    serve_carts(&db, 1, &Arc::default(), false).await;
+    serve_carts(&db, 1, &Arc::default()).await;
     shop.reload(&[&db], CARTS).await;
     hosts(&web).await;
     for (node, is_allowed) in [(&admin, true), (&web, false)] {
@@ -181,7 +183,7 @@ async fn denied_job_of_an_actor_waits_for_its_grant() {
     let db = shop.unconfined("member/db-1").start().await.unwrap();
     let web = shop.unconfined("member/web").start().await.unwrap();
     let census = Arc::default();
-    serve_carts(&db, 1, &census, false).await;
+    serve_carts(&db, 1, &census).await;
     shop.reload(&[&db], &CARTS.replace("'allow @web*'", "")).await;
     let jobs = MemoryStore::new().connect(&web).await.unwrap();
     jobs.run().await.unwrap();
@@ -201,7 +203,7 @@ async fn runner_claims_no_job_while_it_lacks_its_grant() {
     let mut shop = Shop::new();
     let db = shop.unconfined("member/db-1").start().await.unwrap();
     let web = shop.unconfined("member/web").start().await.unwrap();
-    serve_carts(&db, 1, &Arc::default(), false).await;
+    serve_carts(&db, 1, &Arc::default()).await;
     let jobs = MemoryStore::new().connect(&web).await.unwrap();
     jobs.run().await.unwrap();
     shop.reload(&[&web], &CARTS.replace("job_runners = ['allow @web']", "")).await;

@@ -4,14 +4,11 @@ use super::timeline::faults;
 use super::{Verdict, Violation, forbid};
 use crate::history::{FaultKind, History, Tenure};
 
-/// A key has one actor unless nodes are disconnected, and an actor handles one call at a time.
+/// A key has one actor, whose fencing token grows when it moves, and which handles one call at a time.
 pub(super) fn one_actor_per_key(history: &History) -> Verdict {
-    let is_split_brain = |second: &Tenure| {
-        history.faults.iter().any(|fault| fault.kind.disconnects() && fault.at <= second.started)
-            && history.recovered.is_none_or(|recovered| second.started < recovered)
-    };
-    forbid_pair(&history.actors, "had the actor of", |first, second| {
-        overlaps(first, second) && !is_split_brain(second)
+    forbid_pair(&history.actors, "had, together or with tokens out of order,", |first, second| {
+        let has_moved = first.provider != second.provider;
+        overlaps(first, second) || (has_moved && first.fencing_token >= second.fencing_token)
     })?;
     forbid(history, "started while their actor was handling another call", |request| {
         request.executions.iter().filter(|it| it.actor.is_some()).any(|call| {

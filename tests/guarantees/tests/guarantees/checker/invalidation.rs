@@ -1,16 +1,16 @@
 //! Rules for caches that resynchronize: a complete call to all is final, and needs no operator.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::timeline::{end, faults, healthy_providers};
 use super::{Verdict, Violation, forbid};
 use crate::history::FaultKind::{Crash, Maintenance, Partition, Shutdown, Withdrawal};
-use crate::history::{Fault, History, PROPAGATION_TIME, PROVIDERS, ProviderId, Request, RequestId};
+use crate::history::{
+    CounterRead, Fault, History, PROPAGATION_TIME, ProviderId, Request, RequestId,
+};
 
-/// For how long a lost provider counts, and the same if most are lost.
-const LEASE: Duration = Duration::from_secs(10);
-const MINORITY_LEASE: Duration = Duration::from_secs(60);
+/// For how long after its detection a lost provider may count.
+const LEASE: Duration = Duration::from_secs(5);
 
 /// No read that starts after a complete result lacks the row of that request.
 pub(super) fn no_stale_reads(history: &History) -> Verdict {
@@ -25,6 +25,12 @@ pub(super) fn no_stale_reads(history: &History) -> Verdict {
             return Err(Violation { summary, witnesses });
         }
     }
+    if let Some(read) = history.counter_reads.iter().find(|read| read.value < read.confirmed) {
+        let CounterRead { provider, started, confirmed, value } = read;
+        let summary =
+            format!("p{provider} read {value} at {started:?}, after {confirmed} was confirmed");
+        return Err(Violation { summary, witnesses: Vec::new() });
+    }
     if history.contract.resynchronizes && history.reads.is_empty() {
         return Err(Violation { summary: "no read was answered".into(), witnesses: Vec::new() });
     }
@@ -34,11 +40,8 @@ pub(super) fn no_stale_reads(history: &History) -> Verdict {
 /// Results are complete in a healthy cluster and, unless the providers are declared, also while some
 /// are gone. Either may take the lease of a lost provider.
 pub(super) fn complete_again(history: &History) -> Verdict {
-    let losses = history.faults.iter().filter(|it| matches!(it.kind, Crash | Partition));
-    let lost = BTreeSet::from_iter(losses.flat_map(|fault| &fault.providers));
-    let lease = if 2 * lost.len() > PROVIDERS { MINORITY_LEASE } else { LEASE };
     let is_settled = |fault: &Fault, request: &Request| {
-        fault.detected + lease + PROPAGATION_TIME <= request.started
+        fault.detected + LEASE + PROPAGATION_TIME <= request.started
     };
 
     forbid(history, "were still incomplete", |request| {

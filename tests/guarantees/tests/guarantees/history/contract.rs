@@ -41,6 +41,8 @@ pub(crate) struct Contract {
     pub(crate) ignores_lost_holders: bool,
     /// Whether providers reload their state whenever they may have missed a request.
     pub(crate) resynchronizes: bool,
+    /// Whether providers serve only under a lease, which the smaller side of a partition loses.
+    pub(crate) needs_lease: bool,
     /// Whether messages are so long that the codec pools their buffers.
     pub(crate) has_long_messages: bool,
     /// The size of all requests together, if the logs of the path keep so much of them that it
@@ -48,6 +50,8 @@ pub(crate) struct Contract {
     pub(crate) logged_bytes: usize,
     /// The number of healthy providers that can carry the load.
     pub(crate) min_providers: usize,
+    /// Whether a request does not start while a member is missing.
+    pub(crate) needs_all_members: bool,
 }
 
 impl Contract {
@@ -70,9 +74,11 @@ impl Contract {
         survivable_losses: usize::MAX,
         ignores_lost_holders: false,
         resynchronizes: false,
+        needs_lease: false,
         has_long_messages: false,
         logged_bytes: 0,
         min_providers: 1,
+        needs_all_members: false,
     };
 
     /// A call of a method that is not idempotent, and has no stream.

@@ -53,6 +53,7 @@ pub(crate) struct History {
     pub(crate) locks: Vec<Tenure>,
     /// What caches have answered.
     pub(crate) reads: Vec<Read>,
+    pub(crate) counter_reads: Vec<CounterRead>,
     /// When a cache had loaded its state.
     pub(crate) loads: Vec<(Time, ProviderId)>,
     /// When a provider's node has reported that it may have missed a call to all.
@@ -219,6 +220,16 @@ pub(crate) struct Read {
     pub(crate) started: Time,
     /// The requests whose rows the cache did not have.
     pub(crate) lacks: Vec<RequestId>,
+}
+
+/// A read of a counter through a coherent cache.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct CounterRead {
+    pub(crate) provider: ProviderId,
+    pub(crate) started: Time,
+    /// The highest value whose invalidation was confirmed before the read.
+    pub(crate) confirmed: u64,
+    pub(crate) value: u64,
 }
 
 /// The result of a request.

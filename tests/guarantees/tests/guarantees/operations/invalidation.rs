@@ -1,5 +1,6 @@
 //! Caches of a database, which a call to all providers keeps current. Each request first writes a
-//! row. Meanwhile the caller reads from each cache, and each provider from its own.
+//! row. Meanwhile the caller reads from each cache, and each provider from its own, also during
+//! a partition. The providers have a [coherent cache](super::coherent_cache) too.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,9 +15,9 @@ use nebula::testing::ms;
 
 use tokio::time::sleep;
 
-use super::Operation;
 use super::multicast::ALL;
 use super::service::{self, WorkClient};
+use super::{Operation, coherent_cache};
 use crate::history::{Contract, Execution, Read, RequestId, Time};
 use crate::workload::{Caller, Provider};
 
@@ -27,11 +28,18 @@ const READ_INTERVAL: Duration = ms(200);
 const READ_HEADER: &str = "read-started";
 
 pub(super) const INVALIDATION: Operation = Operation {
-    contract: Contract { resynchronizes: true, ..ALL.contract },
+    contract: Contract { resynchronizes: true, needs_lease: true, ..ALL.contract },
     rate: 4,
-    serve: |node, provider| serve(node, provider).boxed(),
+    serve: |node, provider| serve(node, provider, LOAD_TIME).boxed(),
     prepare: |caller| prepare(caller).boxed(),
     ..Operation::variant("invalidation", ALL.request)
+};
+
+/// The hook takes so long that a provider gives up its lease for it.
+pub(super) const SLOW_INVALIDATION: Operation = Operation {
+    name: "slow_invalidation",
+    serve: |node, provider| serve(node, provider, ms(1200)).boxed(),
+    ..INVALIDATION
 };
 
 /// What a provider has loaded last. It also has the rows of the handlers that ended later.
@@ -77,14 +85,14 @@ impl Plugin for Cache {
     }
 }
 
-struct Reload(Cache);
+struct Reload(Cache, Duration);
 
 #[nebula::plugin]
 impl Plugin for Reload {
     async fn resync(&self, _: &Host) -> nebula::Result<()> {
         let Cache { provider, load } = &self.0;
         let rows = provider.workload.history.lock().requests.len();
-        sleep(LOAD_TIME).await;
+        sleep(self.1).await;
         *load.lock() = Load { rows, ended: provider.workload.now() };
         provider.workload.history.lock().loads.push((provider.workload.now(), provider.id));
         Ok(())
@@ -100,15 +108,16 @@ async fn record_rejoins(mut events: Events, Provider { id, workload, .. }: Provi
     }
 }
 
-async fn serve(node: Node, provider: Provider) {
+async fn serve(node: Node, provider: Provider, load_time: Duration) {
     tokio::spawn(record_rejoins(node.events(), provider.clone()));
-    serve_cache(node, provider).await;
+    coherent_cache::open(&node, &provider).await;
+    serve_cache(node, provider, load_time).await;
 }
 
-async fn serve_cache(node: Node, provider: Provider) {
+async fn serve_cache(node: Node, provider: Provider, load_time: Duration) {
     let cache = Cache::new(provider.clone());
     let service = service::build(&node, provider).replicas(0);
-    node.serve(service.plugin(cache.clone()).plugin(Reload(cache))).await.unwrap();
+    node.serve(service.plugin(cache.clone()).plugin(Reload(cache, load_time))).await.unwrap();
 }
 
 async fn prepare(caller: Caller) {
@@ -118,6 +127,7 @@ async fn prepare(caller: Caller) {
         setting.omits_offline_providers = is_undeclared;
         setting.replicas = 0;
     }
+    coherent_cache::use_everywhere(&caller);
     caller.world.clone().spawn(async move {
         loop {
             tokio::join!(read_everywhere(&caller), sleep(READ_INTERVAL));
@@ -135,14 +145,7 @@ async fn read_everywhere(Caller { world, workload, node }: &Caller) {
     };
     let caches = Vec::from_iter(world.running_providers().into_iter().map(|id| world.provider(id)));
     let remote = caches.iter().map(|cache| read(node, cache));
-
-    // A partitioned provider may serve old state to local callers.
-    let is_in_contact = |cache: &&Node| {
-        let view = cache.mesh().view();
-        let is_listed = |other: &Node| view.node(&other.id()).is_some();
-        caches.iter().all(is_listed)
-    };
-    let local = caches.iter().filter(is_in_contact).map(|cache| read(cache, cache));
+    let local = caches.iter().map(|cache| read(cache, cache));
     join_all(remote.chain(local)).await;
 }
 
@@ -181,8 +184,10 @@ mod tests {
     #[ignore = "slow"]
     fn checker_rejects_providers_that_record_no_rejoin() {
         test_support::isolate!();
-        const UNOBSERVED: Operation =
-            Operation { serve: |node, it| serve_cache(node, it).boxed(), ..INVALIDATION };
+        const UNOBSERVED: Operation = Operation {
+            serve: |node, it| serve_cache(node, it, LOAD_TIME).boxed(),
+            ..INVALIDATION
+        };
 
         let cell = select("invalidation/undeclared/long_partition")[0];
         let scenario = Scenario::from_cells(&[Cell { operation: &UNOBSERVED, ..cell }], 1);

@@ -4,6 +4,7 @@ pub(crate) mod actors;
 pub(crate) mod annotated;
 mod backlogs;
 mod calls;
+mod coherent_cache;
 mod dht;
 pub(crate) mod exclusion;
 mod invalidation;
@@ -79,7 +80,7 @@ pub(crate) const SCRIPTED_OPERATIONS: &[Operation] = &[
     pubsub::queue_groups::LONE_GROUP,
     exclusion::locks::REPLICATED_LOCK,
     actors::wallets::TRANSFER,
-    actors::wallets::EXCLUSIVE_TRANSFER,
+    actors::wallets::VOTED_TRANSFER,
     shared_state::BUSY_SHARED,
     shared_state::LARGE_SHARED,
     shared_state::PERSISTED,
@@ -93,7 +94,8 @@ pub(crate) const SCRIPTED_OPERATIONS: &[Operation] = &[
     pubsub::events::NARROW_FEED,
     pubsub::retained::RETAINED,
     pubsub::retained::SHARED_RETAINED,
-    actors::hot_actor::HOT_EXCLUSIVE,
+    actors::hot_actor::HOT_ACTOR,
+    invalidation::SLOW_INVALIDATION,
     exclusion::leaders::SINGLETON,
     exclusion::leaders::PERIODIC,
     reliant::RELIANT_PERIODIC,

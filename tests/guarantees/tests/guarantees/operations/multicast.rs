@@ -7,7 +7,7 @@ use nebula::prelude::*;
 
 use super::Operation;
 use super::service::{ITEMS, client, with_client};
-use crate::history::{Contract, Failure, Outcome, PROVIDERS, Receipt, TIMEOUT, Targets, WORK_TIME};
+use crate::history::{Contract, Outcome, PROVIDERS, Receipt, TIMEOUT, Targets, WORK_TIME};
 use crate::workload::{Caller, Ticket};
 use crate::world::provider_id;
 
@@ -23,6 +23,7 @@ pub(super) const ROLLING: Operation = Operation {
     contract: Contract {
         latency: WORK_TIME.saturating_mul(2),
         timeout_per_provider: TIMEOUT.checked_div(2),
+        needs_all_members: true,
         ..ALL.contract
     },
     rate: 4,
@@ -156,14 +157,7 @@ fn not_sent(error: impl Display) -> Outcome {
 }
 
 fn from_replies(replies: Replies<Receipt, String>) -> Outcome {
-    let mut outcome = Outcome { is_complete: replies.is_complete(), ..Outcome::ok() };
-    // With `among`, the missing nodes also have entries.
-    let missing = replies.missing().iter().filter(|name| replies.get(name).is_none());
-    for provider in missing.filter_map(|name| provider_id(name)) {
-        let failure = Failure { executed: Some(false), message: "missing".into() };
-        outcome.failures.push((provider, failure));
-    }
-    with_entries(outcome, &replies)
+    with_entries(Outcome { is_complete: replies.is_complete(), ..Outcome::ok() }, &replies)
 }
 
 async fn first(caller: Caller, ticket: Ticket) -> Outcome {

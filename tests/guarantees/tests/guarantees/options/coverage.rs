@@ -17,7 +17,7 @@ pub(super) const IN_ADAPTERS: &[(&str, &str)] = &[
     ("Rolling::max_failures Rolling::success", "rolling"),
     ("service::global", "unary"),
     ("service::keyed", "keyed"),
-    ("Service::exclusive", "exclusive_transfer"),
+    ("NodeBuilder::arbiter", "voted_transfer"),
     ("Service::singleton", "singleton"),
     ("NodeBuilder::grace", "long_upload"),
     ("Subscribe::key event::key event::to_leaves event::from_leaves", "event"),
@@ -53,7 +53,7 @@ pub(super) const NOT_DRAWN: &[(&str, &str)] = &[
     ("Policy::LocalFirst Policy::Pinned", "the defaults, which all other runs have"),
     (
         "api::stragglers service::singleton NodeBuilder::replicas_file Quorum::hedge_after \
-         ServiceHandle::add_plugin_with",
+         ServiceHandle::add_plugin_with NodeBuilder::custom_arbiter",
         "another way to set a value that is drawn",
     ),
     ("Call::pick Call::pick_many", "the closure runs once, so no rule for failover applies"),
@@ -140,6 +140,7 @@ pub(super) const UNRELATED: &[(&str, &str)] = &[
          ServiceHandle::readiness Call::reply",
         "reports and descriptions",
     ),
+    ("CacheBuilder::*", "how many loads a coherent cache saves"),
     ("Children::*", "the background tasks of a plugin, which serve no request"),
     ("Gateway::* Tool::*", "the routes and formats of the HTTP API"),
     ("CallError::* Status::*", "values and queries"),

@@ -275,6 +275,12 @@ const NODES: &[DrawnOption] = &[
     )
     .under("!*errors,*panics,*hangs,*slow,burst,hot_row,hung_method"),
     everywhere("no_tcp_links", "NodeBuilder::tcp_links", &[Node(|it, _| it.tcp_links(false))]),
+    everywhere(
+        "short_lease",
+        "NodeBuilder::lease_duration",
+        &[Node(|it, _| it.lease_duration(ms(3000)))],
+    )
+    .on("keyed,pipelined,*invalidation"),
     option("service_grace", "Service::grace", &[Service(|it, _| it.grace(ms(5000)))]),
     // A majority must select one group.
     option("replica_groups", "NodeBuilder::replica_group", &[Effect::Provider(group_by_zone)])

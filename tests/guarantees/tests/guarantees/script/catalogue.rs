@@ -10,7 +10,7 @@ pub(crate) const TWINS: &[&str] = &[
     "idempotent+hedged+long_idempotent/remote/caller_stall_*,provider_stall_*,link_stall_*",
     "long_idempotent/remote/provider_stall_0.7s@2000,link_stall_0.7s@2000",
     "idempotent+long_idempotent/bridged,*_leaf/caller_stall_2s,provider_stall_0.7s@2000,provider_stall_2s,link_stall_0.7s@2000",
-    "exclusive_transfer/remote/calm,caller_stall_2s,provider_stall_0.7s,provider_stall_2s,provider_stall_12s",
+    "voted_transfer/remote/calm,caller_stall_2s,provider_stall_0.7s,provider_stall_2s,provider_stall_12s",
     "cast+stream+quorum+all+lock+job+shared+event+group/remote/link_stall_2s,provider_stall_0.7s,provider_stall_12s",
     "stalled_upload/local,remote,bridged,to_leaf,from_leaf/calm",
     // A path.
@@ -33,7 +33,8 @@ pub(crate) const TWINS: &[&str] = &[
     "leaf_lookup+all/bare_hubs/stop_far@before+calm",
     // A graceful operation, in a healthy cluster and during an outage.
     "unary+cast+stream+upload+quorum+keyed+pipelined+job+shared+event+feed+group/remote/restart_each,drain_one",
-    "unary+stream+ordered_casts+transfer+exclusive_transfer+busy_shared+group/remote/shrink",
+    "unary+stream+ordered_casts+transfer+busy_shared+group/remote/shrink",
+    "voted_transfer/remote/shrink",
     "unary+cast+stream+keyed+ordered_casts+event+feed+group/bridged_twice,*_leaf/hop_restart_each,hop_drain",
     "unary+stream+event+feed/relayed/hop_add@before+hop_stop",
     "unary+cast+stream+keyed+ordered_casts+event+feed+group/bridged_twice/hop_restart_near",
@@ -50,6 +51,12 @@ pub(crate) const TWINS: &[&str] = &[
     // Caches miss calls while they are away.
     "invalidation/undeclared/provider_stall_*,caller_stall_30s,partial_partition,restart_each,drain_one",
     "invalidation/undeclared/provider_crash+calm@25000",
+    "slow_invalidation/undeclared/provider_stall_12s,partial_partition",
+    "invalidation/undeclared/provider_pause_28s/acceptable_pause",
+    "pipelined/undeclared/provider_pause_28s/acceptable_pause",
+    "invalidation/undeclared/provider_stall_12s,restart_each/short_lease",
+    "pipelined/undeclared/provider_stall_12s,restart_each/short_lease",
+    "pipelined/remote/provider_stall_*,partial_partition",
     // An operator does not wait.
     "unary+keyed+event+feed+group/bridged_twice,*_leaf/long_links@before+hop_restart_hastily",
     "feed/from_leaf/hop_2_250ms_away@before+link_stall_30s+restart_each+hop_restart_hastily@20000",
@@ -94,7 +101,7 @@ pub(crate) const TWINS: &[&str] = &[
     "periodic/remote/stop_one@500",
     "late_reliant_group/remote/stop_one@100,stop_all@100",
     "periodic+unary/remote/provider_hangs@-500+stop_one@500",
-    "hot_exclusive/remote/stop_server,drain_server,restart_each",
+    "hot_actor/remote/stop_server,drain_server,restart_each",
     "lagging_event/from_leaf/hop_restart_each@1500,hop_drain@1500",
     "retained/from_leaf/stop_one@4000+hop_restart_together@5000",
     "shared_retained/from_leaf/stop_far@2000+hop_restart_together@5000",
@@ -127,7 +134,7 @@ pub(crate) const TWINS: &[&str] = &[
 pub(crate) const SWEEPS: &[&str] = &[
     "unary+stream+quorum+all/coordinated/stop_one,stop_all,drain_one,drain_all",
     "cast+group+job+busy_shared/remote/stop_one,stop_all",
-    "exclusive_transfer/remote/stop_far,drain_one",
+    "voted_transfer/remote/stop_far,drain_one",
     "reliant_periodic+reliant_singleton+reliant_group/remote/stop_one,stop_all",
     "transfer+lock+persisted/remote/stop_one,stop_all",
     "unary+quorum+all+keyed+shared/coordinated/stop_one@before,stop_all@before+start_all",

@@ -253,12 +253,7 @@ impl<'a> Rollout<'a> {
             }
         }
 
-        let mut to_resume = [failed, cancelled, remaining].concat();
-        if self.command.among().is_empty() && !self.targets.missing_hubs.is_empty() {
-            to_resume.retain(|name| !self.targets.missing_hubs.contains_key(*name));
-            output::note("the leaves of missing hubs were not called, and resuming omits them");
-        }
-
+        let to_resume = [failed, cancelled, remaining].concat();
         if !are_unique || self.command.method.service.contains('@') {
             output::note("cannot resume by name, because the targets are clusters or share names");
         } else if !to_resume.is_empty() {

@@ -48,19 +48,38 @@ pub(super) fn rows() -> Vec<Case> {
             cancels(w, &cut, w.shop.work(1000).hedge()).await;
             cancels(w, &cut, w.shop.work(1000).reply()).await;
         }),
-        row("All All::stream First Quorum Agreed Rolling Rolling::stream", async |w, cut| {
-            let work = || w.shop.work(1000);
-            cancels(w, &cut, work().all()).await;
-            cancels(w, &cut, work().all().stream().count()).await;
-            cancels(w, &cut, work().first()).await;
-            cancels(w, &cut, work().quorum(at_least(1))).await;
-            cancels(w, &cut, work().agreed(at_least(1))).await;
-            cancels(w, &cut, work().all().rolling(1)).await;
-            let rolling = async { work().all().rolling(1).stream().await.unwrap().count().await };
-            cancels(w, &cut, rolling).await;
-            let mut replies = work().all().stream();
-            assert!(cut.next(async || replies.next().await).await.is_some());
-        }),
+        row(
+            "CacheBuilder CoherentCache::get CoherentCache::invalidate CoherentCache::invalidate_all",
+            async |w, cut| {
+                let load = async |id: u32| {
+                    tokio::time::sleep(crate::world::SECOND).await;
+                    Ok::<_, String>(id)
+                };
+                cut.run(w.db.cache("dropped", load)).await;
+                let cache = w.db.cache("flags", load).await.unwrap();
+                assert_eq!(cut.next(async || cache.get(&7).await).await, Ok(7));
+                cut.next(async || cache.invalidate(&7).await).await.unwrap();
+                cut.next(async || cache.invalidate_all().await).await.unwrap();
+            },
+        ),
+        row(
+            "All All::stream All::until_complete First Quorum Agreed Rolling Rolling::stream",
+            async |w, cut| {
+                let work = || w.shop.work(1000);
+                cancels(w, &cut, work().all()).await;
+                cancels(w, &cut, work().all().stream().count()).await;
+                cancels(w, &cut, work().all().until_complete()).await;
+                cancels(w, &cut, work().first()).await;
+                cancels(w, &cut, work().quorum(at_least(1))).await;
+                cancels(w, &cut, work().agreed(at_least(1))).await;
+                cancels(w, &cut, work().all().rolling(1)).await;
+                let rolling =
+                    async { work().all().rolling(1).stream().await.unwrap().count().await };
+                cancels(w, &cut, rolling).await;
+                let mut replies = work().all().stream();
+                assert!(cut.next(async || replies.next().await).await.is_some());
+            },
+        ),
         row(
             "RawCall RawCall::reply RawCall::stream Multicast::all Multicast::stream \
              Multicast::first Multicast::quorum",

@@ -31,7 +31,7 @@ pub(super) fn rows() -> Vec<Case> {
     vec![
         row(
             "JobsBuilder AddJob AddJobs AddRecurring Jobs::remove_recurring Jobs::counts Jobs::list \
-             Jobs::show Jobs::change Jobs::pause Jobs::resume Jobs::paused AddJob::outcome",
+             Jobs::show Jobs::change Jobs::pause Jobs::resume Jobs::paused AddJob::outcome Target::connect",
             async |w, cut| {
                 let store = MemoryStore::new();
                 let jobs = cut.next(async || store.connect(&w.web).await).await.unwrap();

@@ -116,8 +116,9 @@ pub(super) fn rows() -> Vec<Case> {
             Ok(())
         }),
         row("Rolling::pause", [WORKS; 2], async |w, x| {
-            let rolling = w.shop.work(1).among([w.db.name(), "absent"]).all().rolling(1);
-            let rolling = rolling.max_failures(1).pause(x.time());
+            let targets = w.shop.work(1).available_nodes().into_iter().cycle().take(2);
+            let rolling =
+                nebula::call::scatter(targets, |_| w.shop.work(1)).rolling(1).pause(x.time());
             let result = rolling.stop_on(tokio::time::sleep(ms(1000))).await;
             assert_eq!(result.is_ok(), x == Extreme::Zero);
             Ok(())

@@ -65,6 +65,22 @@ pub(super) fn rows() -> Vec<Case> {
         row("NodeBuilder::grace", [STILL_IN_FLIGHT, WORKS], async |w, x| {
             run_node(w, w.builder(1).grace(x.time())).await
         }),
+        row("NodeBuilder::lease_duration", ["lease_duration"; 2], async |w, x| {
+            run_node(w, w.builder(1).lease_duration(x.time())).await
+        }),
+        row("CacheBuilder::capacity", ["capacity"; 2], async |w, x| {
+            Ok(w.db
+                .cache("flags", async |id: u32| Ok::<_, String>(id))
+                .capacity(x.size())
+                .await
+                .map(drop)?)
+        }),
+        row("CacheBuilder::max_age", [WORKS; 2], async |w, x| {
+            let cache =
+                w.db.cache("flags", async |id: u32| Ok::<_, String>(id)).max_age(x.time()).await?;
+            assert_eq!([cache.get(&7).await, cache.get(&7).await], [Ok(7), Ok(7)]);
+            Ok(())
+        }),
         row("NodeBuilder::bootstrap_timeout", [WORKS; 2], async |w, x| {
             run_node(w, w.builder(1).bootstrap_timeout(x.time())).await
         }),

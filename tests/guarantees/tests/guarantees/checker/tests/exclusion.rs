@@ -10,13 +10,11 @@ fn handed_over() -> Vec<Tenure> {
 }
 
 #[test]
-fn second_actor_is_rejected_without_a_partition() {
+fn second_actor_or_stale_token_is_rejected_even_in_a_partition() {
     let rule = Rule::OneActorPerKey;
-    let valid = History { actors: handed_over(), ..calls() };
+    let valid = History { actors: handed_over(), ..calls() }.under(FaultKind::Partition);
     assert_rejects(rule, &valid, |it| it.actors[0].ended = Some(11 * WORK));
-    let mut split = valid.under(FaultKind::Partition);
-    split.actors[0].ended = None;
-    assert_rejects(rule, &split, |it| it.faults[0].kind = FaultKind::Shutdown);
+    assert_rejects(rule, &valid, |it| it.actors[1].fencing_token = Some(1));
 }
 
 #[test]

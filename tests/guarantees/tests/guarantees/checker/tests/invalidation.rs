@@ -18,12 +18,19 @@ fn read_may_lack_a_row_only_until_its_result_is_complete() {
 }
 
 #[test]
+fn coherent_cache_may_not_return_less_than_was_confirmed() {
+    let mut history = invalidations();
+    history.counter_reads.push(CounterRead { provider: 0, started: WORK, confirmed: 2, value: 2 });
+    assert_rejects(Rule::NoStaleReads, &history, |it| it.counter_reads[0].value = 1);
+}
+
+#[test]
 fn result_may_be_incomplete_only_during_the_lease_of_a_lost_provider() {
     let mut history = invalidations().under(FaultKind::Crash);
     history.setting.omits_offline_providers = true;
     history.faults[0].detected = Duration::from_secs(5);
-    history.outcome(160).is_complete = false;
-    assert_rejects(Rule::CompleteAgain, &history, |it| it.outcome(180).is_complete = false);
+    history.outcome(110).is_complete = false;
+    assert_rejects(Rule::CompleteAgain, &history, |it| it.outcome(130).is_complete = false);
 }
 
 #[test]

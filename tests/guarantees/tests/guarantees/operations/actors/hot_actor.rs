@@ -1,4 +1,4 @@
-//! Calls to an exclusive actor that other actors keep busy with nested calls.
+//! Calls to an actor that other actors keep busy with nested calls.
 
 use std::future::ready;
 
@@ -11,17 +11,16 @@ use tokio::time::sleep;
 
 use crate::history::{Contract, Outcome, Receipt, Targets, WORK_TIME};
 use crate::operations::Operation;
-use crate::operations::exclusion::locks::start_voter;
 use crate::workload::{Caller, Provider, Ticket};
 
-const NAME: &str = "hot_exclusive";
+const NAME: &str = "hot_actor";
 const HOT_KEY: &str = "tea";
 /// With two, the actor always has a call to run.
 const SHOPPERS: [&str; 2] = ["ada", "bob"];
 /// The actors between a shopper and the hot one.
 const DEPTH: u32 = 2;
 
-pub(crate) const HOT_EXCLUSIVE: Operation = Operation {
+pub(crate) const HOT_ACTOR: Operation = Operation {
     contract: Contract {
         targets: Targets::Owner,
         latency: WORK_TIME.saturating_mul(5),
@@ -36,7 +35,7 @@ pub(crate) const HOT_EXCLUSIVE: Operation = Operation {
 
 #[service(global, keyed)]
 trait Stock {
-    #[api]
+    #[api(timeout = "5s")]
     async fn reserve(&mut self, cx: &Context, ticket: Ticket) -> Result<Receipt, String>;
 }
 
@@ -71,12 +70,11 @@ impl Cart for Step {
 
 async fn serve(node: Node, provider: Provider) {
     let load = move |_: Key| ready(Ok::<_, String>(Shelf(provider.clone())));
-    node.serve(Service::keyed(load).name(NAME).exclusive()).await.unwrap();
+    node.serve(Service::keyed(load).name(NAME)).await.unwrap();
 }
 
 /// The shoppers and their actors run on the calling node, until the repair.
 async fn start_shoppers(caller: Caller) {
-    start_voter(caller.clone()).await;
     caller.node.serve(Service::keyed(|key: Key| ready(Ok::<_, String>(Step(key))))).await.unwrap();
 
     for shopper in SHOPPERS {

@@ -14,21 +14,25 @@ use crate::operations::Operation;
 use crate::operations::exclusion::locks::start_voter;
 use crate::workload::{Caller, Provider, Ticket};
 
-/// The manual recommends it for exclusive mode.
-const TRANSFER_TIMEOUT: Duration = Duration::from_secs(15);
+/// The default timeout of keyed calls.
+const KEYED_TIMEOUT: Duration = Duration::from_secs(15);
 const PAYERS: usize = 16;
-/// So many that a payer often shares its node, or its shard, with one of them.
+/// So many that a payer often shares its node with one of them.
 const PAYEES: usize = 12;
 
-const CASTS: Contract =
-    Contract { targets: Targets::Owner, completion: Completion::Queued, ..Contract::CALL };
+const CASTS: Contract = Contract {
+    targets: Targets::Owner,
+    completion: Completion::Queued,
+    timeout: KEYED_TIMEOUT,
+    ..Contract::CALL
+};
 
 /// One task sends numbered casts to one actor, as fast as it can.
 pub(crate) const ORDERED_CASTS: Operation = Operation {
     contract: Contract { latency: ms(500), ..CASTS },
     rate: 1,
     volley: 2,
-    serve: |node, provider| serve(node, provider, false).boxed(),
+    serve: |node, provider| serve(node, provider).boxed(),
     ..Operation::new("ordered_casts", |it, ticket| cast(it, ticket, 40, 1).boxed())
 };
 
@@ -46,7 +50,7 @@ pub(crate) const TRANSFER: Operation = Operation {
     contract: Contract {
         targets: Targets::Owner,
         latency: WORK_TIME.saturating_mul(2),
-        timeout: TRANSFER_TIMEOUT,
+        timeout: KEYED_TIMEOUT,
         has_nested_calls: true,
         ..Contract::CALL
     },
@@ -55,10 +59,10 @@ pub(crate) const TRANSFER: Operation = Operation {
     ..Operation::new("transfer", |it, ticket| transfer(it, ticket).boxed())
 };
 
-pub(crate) const EXCLUSIVE_TRANSFER: Operation = Operation {
-    name: "exclusive_transfer",
-    simpler: Some(&TRANSFER),
-    serve: |node, provider| serve(node, provider, true).boxed(),
+/// The same with a Raft voter as the arbiter, which the network's faults affect too.
+pub(crate) const VOTED_TRANSFER: Operation = Operation {
+    name: "voted_transfer",
+    configure: |node| node.arbiter("voters"),
     prepare: |caller| start_voter(caller).boxed(),
     ..TRANSFER
 };
@@ -69,9 +73,9 @@ trait Wallet {
     async fn note(&mut self, ticket: Ticket, step: u32);
     #[api]
     async fn close(&mut self, ticket: Ticket);
-    #[api(timeout = "15s")]
+    #[api]
     async fn pay_all(&mut self, cx: &Context, ticket: Ticket) -> Result<Receipt, String>;
-    #[api(timeout = "15s")]
+    #[api]
     async fn credit(&mut self);
 }
 
@@ -102,14 +106,13 @@ impl Wallet for Actor {
     async fn credit(&mut self) {}
 }
 
-async fn serve(node: Node, provider: Provider, is_exclusive: bool) {
+async fn serve(node: Node, provider: Provider) {
     let name = provider.workload.operation.name;
     let load = move |key: nebula::keyed::Key| {
         let wallets = key.node().and_then(|node| Ok(WalletClient::named(&node, name)?));
         std::future::ready(wallets.map(|wallets| Actor { provider: provider.clone(), wallets }))
     };
-    let service = Service::keyed(load).name(name).open_to_leaves();
-    node.serve(if is_exclusive { service.exclusive() } else { service }).await.unwrap();
+    node.serve(Service::keyed(load).name(name).open_to_leaves()).await.unwrap();
 }
 
 /// Casts to several actors have no order, so they all have the same number.
