@@ -2,6 +2,7 @@
 //! rules apply to it.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use super::timeline::{
     faults, healthy_providers, is_only_under, latency_objective, possible_members, served_at,
@@ -12,13 +13,16 @@ use crate::history::FaultKind::{
     TopologyConflict, Withdrawal,
 };
 use crate::history::{
-    Completion, DETECTION_TIME, Fault, FaultKind, History, ProviderId, Request, Targets, Time,
+    Completion, DETECTION_TIME, Fault, FaultKind, History, ProviderId, REATTACH_TIME, Request,
+    Targets, Time,
 };
 
 /// The share of requests that may fail after a fault was detected, because they probe it.
 const PROBE_SHARE: f64 = 0.02;
 /// The share of requests that a neighbour may cost.
 const NEIGHBOUR_SHARE: f64 = 0.03;
+/// How long the keys of a crashed provider wait, after its successor has shown that it is gone.
+const LEASE_EXPIRY: Duration = Duration::from_secs(7);
 const PLANNED: &[FaultKind] = &[Shutdown, Withdrawal, Maintenance, TopologyConflict];
 
 /// Every request is served before the first fault, and after the recovery.
@@ -35,8 +39,9 @@ pub(super) fn failover(history: &History) -> Verdict {
     let can_fail_over = contract.is_idempotent || contract.is_multicast();
     forbid(history, "failed although enough providers were left", |request| {
         let lost = BTreeSet::from_iter(faults(history, request).flat_map(|it| &it.providers));
-        let is_replaced =
-            faults(history, request).all(|it| it.replaced.is_some_and(|at| at <= request.started));
+        let expiry = if contract.targets == Targets::Owner { LEASE_EXPIRY } else { Duration::ZERO };
+        let is_replaced = faults(history, request)
+            .all(|it| it.replaced.is_some_and(|at| at + expiry <= request.started));
         contract.completion == Completion::Replied
             && lost.len() <= contract.survivable_losses
             && (can_fail_over || is_replaced)
@@ -157,7 +162,8 @@ pub(super) fn recovery(history: &History) -> Verdict {
     }
     // The rule for availability covers the requests that failed.
     let afterwards = (history.requests.iter())
-        .filter(|request| request.started >= recovered && !has_failed(history, request));
+        .filter(|request| request.started >= recovered && !has_failed(history, request))
+        .filter(|request| !history.contract.needs_all_members || request.success().is_some());
     compare_with_control(history, afterwards, 0.0)
 }
 
@@ -210,10 +216,17 @@ fn has_failed(history: &History, request: &Request) -> bool {
     });
     let required = if targets == Targets::Majority {
         possible_members(history, request).len().max(history.setting.replicas) / 2 + 1
+    } else if history.contract.needs_all_members {
+        possible_members(history, request).len().max(history.setting.replicas)
     } else {
         history.contract.min_providers
     };
+    // Nobody knows whether the leaves of a lost hub are missing, until they must have attached again.
+    let may_lack_leaves = history.setting.waits_for_leaves
+        && history.faults.iter().any(|it| it.kind == Intermediary && it.at <= request.started)
+        && history.repaired.is_none_or(|repaired| request.started < repaired + REATTACH_TIME);
     let is_possible = healthy.len() >= required
+        && !(history.contract.needs_all_members && may_lack_leaves)
         && request.holder.is_none_or(|holder| healthy.contains(&holder))
         && request.can_succeed();
     // The result of a call to all providers arrives just after the timeout if a provider hangs.

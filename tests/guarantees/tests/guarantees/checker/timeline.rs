@@ -10,7 +10,7 @@ use crate::history::{
 
 /// What the path and the queues may add to the latency of the contract.
 const LATENCY_MARGIN: Duration = Duration::from_millis(400);
-/// A cache announces itself again to each peer that returns, before it loads.
+/// How long a cache that has returned may wait for its lease.
 const LOAD_LIMIT: Duration = Duration::from_secs(4);
 
 /// A request that takes longer is slow.
@@ -74,11 +74,21 @@ pub(super) fn healthy_providers(history: &History, request: &Request) -> BTreeSe
     let mut healthy = members(history, request);
     healthy.retain(|id| !faults(history, request).any(|fault| fault.providers.contains(id)));
 
+    let is_minority = 2 * healthy.len() < members(history, request).len();
+    let is_split = faults(history, request).any(|it| it.kind == FaultKind::Partition);
+    if history.contract.needs_lease && is_split && is_minority {
+        healthy.clear();
+    }
+
     // A cache does not serve before it has loaded: as a replacement, or after an even partition.
     if faults(history, request).any(|it| it.kind == FaultKind::Crash || it.kind.disconnects()) {
         let is_loading =
             |at: Time| request.started < at + LATENCY_MARGIN && at < request.started + LOAD_LIMIT;
-        healthy.retain(|id| !history.loads.iter().any(|(at, it)| it == id && is_loading(*at)));
+        healthy.retain(|id| {
+            let loads = || history.loads.iter().filter(|(_, it)| it == id).map(|(at, _)| *at);
+            let is_new = loads().next().is_some_and(|first| first > request.started);
+            !is_new && !loads().any(is_loading)
+        });
     }
     healthy
 }
