@@ -1,7 +1,7 @@
 //! Sends an invalidation to all holders of a cache's lease.
 //!
 //! It is *confirmed* once its sender holds the lease, and every holder in its view has answered.
-//! Whoever is not in that view opens later, with an empty cache. A node without the lease, or one
+//! A node outside that view opens later, with an empty cache. A node without the lease, or one
 //! that cannot reach a holder, has another holder *relay* the invalidation.
 
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]

@@ -121,7 +121,7 @@ async fn paused_node_is_avoided_and_returns() {
     assert_matches!(alone, CallError::Deadline(_) | CallError::Disconnected(_), "{alone:#}");
     cluster.settle().await;
     assert_eq!(known(&d), ["b", "c", "d"]);
-    // Its timers stand still, so the paused node notices nothing.
+    // Its timers are frozen, so the paused node notices nothing.
     assert_eq!(known(&a), ["a", "b", "c", "d"]);
     cluster.resume(&a);
     cluster.settle().await;

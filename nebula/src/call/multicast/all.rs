@@ -103,7 +103,7 @@ impl<'a, M: Method> All<'a, M> {
     /// method is retried at the new one.
     ///
     /// If a member is [missing](Replies::missing), the call fails before it starts, because that
-    /// member would keep the old state. To go on without it, exclude it with a selector.
+    /// member would keep the old state. To continue without it, exclude it with a selector.
     ///
     /// Names are sorted as strings, so `db-10` comes before `db-2`; [`among`](crate::Call::among)
     /// sets another order. Nothing else is retried, and nothing is rolled back.

@@ -175,7 +175,7 @@ impl Departure {
     }
 }
 
-/// The name under which a lost node is listed if another node with its name has run beside it, such
+/// The name under which a lost node is listed if another node with its name has run alongside it, such
 /// as `cache@1a2b3c4d`. A selector with the short name still matches it.
 pub(crate) fn qualified_name(name: &str, id: NodeId) -> String {
     format!("{name}{}{}", if name.contains('@') { '-' } else { '@' }, id.short())

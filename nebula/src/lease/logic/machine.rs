@@ -299,7 +299,7 @@ impl Machine {
         let number = wall_clock.max(highest + 1);
 
         if self.has_lost_write {
-            // Nobody knows who has a lease now, so a new era begins with the longest one to expire.
+            // The holders are unknown now, so a new era first waits for the longest lease to expire.
             let durations = current.holders.iter().chain(&known.holders).map(|held| held.duration);
             let duration = durations.fold(self.rules.duration, Duration::max);
             let id = HolderId::FORGOTTEN;
@@ -309,7 +309,7 @@ impl Machine {
             return Some(Request::Swap { current: current.clone(), next });
         }
 
-        // A newcomer must not found a second group beside one that it can hear.
+        // A newcomer must not found a second group alongside one that it can hear.
         let is_listed = known.holders.iter().any(|holder| holder.id.run == self.rules.me.run);
         let proposal = self.policy(now)?.propose(number);
         let Some(proposal) = proposal.filter(|_| is_listed || self.has_agreement(now)) else {

@@ -1,7 +1,7 @@
 //! The rules on which the safety of a lease depends.
 //!
-//! Invariant: whoever holds a lease is in the newest view, and whoever is *open* is in the view of
-//! everyone who holds a lease. It follows from these rules:
+//! Invariant: a node that holds a lease is in the newest view, and an *open* node is in the view of
+//! every node that holds a lease. It follows from these rules:
 //!
 //! 1. **Renew.** A member's lease lasts from *sending* a request whose reply lists it.
 //! 2. **Drop.** An expiring holder is omitted only after it was seen as such for longer than its
@@ -80,7 +80,7 @@ impl Rules {
         }
     }
 
-    /// Ends a lease whose time is over, or opens under one that is held.
+    /// Ends a lease that has expired, or opens under one that is held.
     pub(super) fn advance(&mut self, now: Duration) {
         if self.until.is_some_and(|until| now >= until) {
             let is_member = self.view.has_member(self.me);

@@ -131,7 +131,8 @@ async fn until_complete_repeats_neither_an_error_nor_a_method_that_may_have_run(
         shop.cluster.heal();
     };
     let (result, ()) = tokio::join!(keys.append().all().until_complete(), outage);
-    assert_eq!(result.is_ok(), result.as_ref().is_ok_and(|replies| replies.ok().count() == 3));
+    let replies = result.unwrap_err().0;
+    assert_eq!(Vec::from_iter(replies.failures().map(|(node, _)| &*node.name)), ["s3"]);
     assert_eq!(shop.calls(), [2; 3]);
 }
 

@@ -221,7 +221,7 @@ fn has_failed(history: &History, request: &Request) -> bool {
     } else {
         history.contract.min_providers
     };
-    // Nobody knows whether the leaves of a lost hub are missing, until they must have attached again.
+    // The leaves of a lost hub may be missing, until they must have attached again.
     let may_lack_leaves = history.setting.waits_for_leaves
         && history.faults.iter().any(|it| it.kind == Intermediary && it.at <= request.started)
         && history.repaired.is_none_or(|repaired| request.started < repaired + REATTACH_TIME);
