@@ -155,7 +155,11 @@ async fn run_handover(hub: &ReplicatedHub, node: &Node, is_push_only: bool) -> V
         return Vec::new();
     }
 
-    let unresponsive = node.cluster().refresh(DIRECTORY_TIMEOUT).await;
+    // A peer that has announced its shutdown takes no state, whether or not its goodbye has arrived.
+    let mut unresponsive = node.cluster().refresh(DIRECTORY_TIMEOUT).await;
+    unresponsive.retain(|peer| {
+        node.mesh().record(&peer.id).is_none_or(|record| !record.announces_shutdown())
+    });
     hub.notify_changed();
     let lagging = || {
         let mut peers = lagging_peers(hub, node, has_values);
