@@ -379,6 +379,9 @@ pub fn roles(input: TokenStream) -> TokenStream {
 ///   `.`; by default the name of the variant in snake case.
 /// - `message = "No such order"`: a literal message, not a format string; by default the output of
 ///   `Display`.
+/// - `failover`: a handler that returns the variant *declines* its call, which counts as not run and
+///   goes to the next node. So return it only before any effect. If all nodes decline, the caller gets
+///   `NoProvider` with their messages. An actor's error, and an item of a stream, decline nothing.
 /// - `transparent`, without other options: forwards the status of the variant's only field.
 ///
 /// On a field:

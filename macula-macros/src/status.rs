@@ -43,6 +43,7 @@ enum StatusSource {
         code: String,
         http_status: u16,
         public: bool,
+        fails_over: bool,
         message: Option<LitStr>,
         data: Vec<DataField>,
     },
@@ -108,7 +109,7 @@ fn status_source(
             _ => errors.at(keyword, "`transparent` requires exactly one field"),
         }
     }
-    let code = match options.name {
+    let code = match &options.name {
         Some(code) => code.value(),
         None => {
             let code = syntax::snake_case(name);
@@ -127,7 +128,8 @@ fn status_source(
     }
     let http_status = options.http_status.unwrap_or(500);
     let public = options.public.is_some();
-    StatusSource::Declared { code, http_status, public, message: options.message, data }
+    let VariantOptions { message, fails_over, .. } = options;
+    StatusSource::Declared { code, http_status, public, fails_over, message, data }
 }
 
 fn data_fields(
@@ -176,6 +178,7 @@ fn expand(input: &DeriveInput, variants: &[StatusVariant], krate: Option<&Path>)
     let (status_where, from_where) = where_clauses(input, variants);
     let status = match_self(variants, variants.iter().map(|variant| status_arm(name, variant)));
     let shown = expand_shown_method(variants);
+    let failover = expand_failover_methods(variants);
     quote! {
         #[allow(clippy::all, clippy::nursery, clippy::pedantic, clippy::restriction)]
         #[allow(deprecated, unused_qualifications)]
@@ -187,6 +190,7 @@ fn expand(input: &DeriveInput, variants: &[StatusVariant], krate: Option<&Path>)
                     #status
                 }
                 #shown
+                #failover
             }
             #[automatically_derived]
             impl #impl_generics ::core::convert::From<#name #type_generics> for __nebula::Status #from_where {
@@ -208,7 +212,7 @@ fn match_self(variants: &[StatusVariant], arms: impl Iterator<Item = TokenStream
 
 fn status_arm(name: &Ident, StatusVariant { path, status }: &StatusVariant) -> TokenStream {
     let (code, http_status, public, message, data) = match status {
-        StatusSource::Declared { code, http_status, public, message, data } => {
+        StatusSource::Declared { code, http_status, public, message, data, .. } => {
             (code, http_status, public, message, data)
         }
         StatusSource::Field(member, ty) => {
@@ -254,6 +258,33 @@ fn expand_shown_method(variants: &[StatusVariant]) -> Option<TokenStream> {
         quote! {
             fn shown(&self) -> ::core::option::Option<__nebula::Status> {
                 match self { #(#arms)* #fallback_arm }
+            }
+        }
+    })
+}
+
+/// Generates `fails_over` and `may_fail_over`, unless no variant can be marked.
+fn expand_failover_methods(variants: &[StatusVariant]) -> Option<TokenStream> {
+    let parts = variants.iter().filter_map(|StatusVariant { path, status }| match status {
+        StatusSource::Declared { fails_over, .. } => {
+            fails_over.then(|| (quote!(#path { .. } => true,), quote!(true)))
+        }
+        StatusSource::Field(member, ty) => {
+            let of_field =
+                quote_spanned!(generated_span(ty.span())=> <#ty as __nebula::IntoStatus>);
+            let arm = quote!(#path { #member: __field } => #of_field::fails_over(__field),);
+            Some((arm, quote!(#of_field::may_fail_over())))
+        }
+    });
+    let (arms, conditions): (Vec<_>, Vec<_>) = parts.unzip();
+    let fallback_arm = (arms.len() < variants.len()).then(|| quote!(_ => false,));
+    (!arms.is_empty()).then(|| {
+        quote! {
+            fn fails_over(&self) -> ::core::primitive::bool {
+                match self { #(#arms)* #fallback_arm }
+            }
+            fn may_fail_over() -> ::core::primitive::bool {
+                #(#conditions)||*
             }
         }
     })

@@ -7,6 +7,9 @@ use bytes::Bytes;
 
 use crate::dht::fuzz as dht;
 use crate::directory::facts::{LoadReportBatchEntry, decode_batch, decode_broadcast, encode_batch};
+use crate::directory::labels::MAX_LABELS;
+use crate::directory::labels::message::LabelMessage;
+use crate::directory::labels::table::LabelTable;
 use crate::directory::record::{MethodRecord, NodeRecord, ServiceRecord, SignedRecord};
 use crate::directory::replica::{
     DirectoryReplica, NodeRecordVersion, decode_digest, encode_digest,
@@ -51,6 +54,7 @@ const REALM: [u8; 8] = *b"a realm!";
 pub const TARGETS: &[Target] = &[
     Target { name: "frame", run: frame, samples: frames, memory: PEER_MEMORY_LIMIT },
     Target { name: "message", run: message, samples: messages, memory: PEER_MEMORY_LIMIT },
+    Target { name: "labels", run: labels, samples: label_messages, memory: (32, 512 << 10) },
     Target { name: "hello", run: hello, samples: hellos, memory: PEER_MEMORY_LIMIT },
     Target { name: "welcome", run: welcome, samples: welcomes, memory: PEER_MEMORY_LIMIT },
     Target {
@@ -370,6 +374,33 @@ fn facts(bytes: &[u8]) {
     if let Ok(batch) = decode_batch(bytes) {
         assert!(batch.iter().all(|entry| entry.bytes.len() <= 192));
     }
+}
+
+/// Returns a table that has a set with the id of zeros, and that set's first two updates.
+fn label_table() -> (LabelTable, Vec<Bytes>) {
+    let mut owner = LabelTable::new([0; 8]);
+    let push = |value| owner.hold("model", value).ok().and_then(|_| owner.take_push());
+    let pushes = ["llama", "gemma"].into_iter().filter_map(push).collect();
+
+    let mut table = LabelTable::new([1; 8]);
+    table.expect([0; 8]);
+    (table, pushes)
+}
+
+fn labels(bytes: &[u8]) {
+    let (mut table, pushes) = label_table();
+    for message in pushes.iter().take(1).map(|push| &push[..]).chain([bytes]) {
+        let replies = LabelMessage::decode(message).map(|message| table.receive(message).replies);
+        assert!(replies.iter().flatten().all(|reply| LabelMessage::decode(reply).is_some()));
+    }
+    assert!(table.get(&[0; 8]).is_some_and(|labels| labels.iter().count() <= MAX_LABELS));
+}
+
+fn label_messages() -> Vec<Vec<u8>> {
+    let (mut table, pushes) = label_table();
+    let digest = table.receive(LabelMessage::Summary(0)).replies;
+    let others = [table.summary(), table.expect([0; 8])].into_iter().flatten();
+    pushes.into_iter().chain(digest).chain(others).map(Vec::from).collect()
 }
 
 fn batches() -> Vec<Vec<u8>> {

@@ -95,6 +95,7 @@ pub use join::{
 pub use limits::Limits;
 #[cfg(feature = "testing")]
 pub use mesh::PeerPath;
+pub use mesh::directory_sync::labels::Label;
 pub use mesh::{
     HUB, HeldServices, KeySource, Mesh, MethodCalls, NodeKind, Reach, RelayLimits, Settings, is_hub,
 };

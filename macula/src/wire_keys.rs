@@ -18,6 +18,8 @@ pub enum Reason {
     NoCrash,
     /// Why the handler has failed with [`HandlerError::Draining`](crate::rpc::HandlerError::Draining).
     Unavailable(String),
+    /// The same, if the handler has declined this call, which another node may accept.
+    Declined(String),
 }
 
 impl Field for Reason {

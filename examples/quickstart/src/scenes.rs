@@ -135,12 +135,12 @@ impl Stage {
         let mut chosen = None;
         let (lat, lon) = (self.subject.lat, self.subject.lon);
         let least_loaded = |nodes: Nodes| {
-            lines.extend(live(&nodes).map(|node| describe_load(&node)));
+            lines = Vec::from_iter(live(&nodes).map(|node| describe_load(&node)));
             let load = |node: &NodeInfo| (node.cpu_permille(), node.memory_permille(), node.load());
             chosen = live(&nodes).min_by_key(load);
             chosen.clone()
         };
-        let reply = self.zones.nearest(lat, lon).pick(least_loaded).first().await?;
+        let reply = self.zones.nearest(lat, lon).pick_many(least_loaded).first().await?;
         let chosen = chosen.ok_or_else(|| DemoError::new("no server is eligible"))?;
         let kept = reply.node.id == chosen.id();
         DemoError::unless(kept, format!("{} replied instead of {}", reply.node, chosen.name()))?;

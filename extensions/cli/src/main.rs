@@ -167,8 +167,8 @@ async fn dispatch(
             leaves::list(node, selector.unwrap_or_else(nebula::Selector::any), *all, output).await
         }
         CliCommand::Nodes { name: Some(name), .. } => calls::node_details(node, name, output).await,
-        CliCommand::Nodes { name: None, all, live, .. } => {
-            cluster::nodes(node, ListScope::new(*all, *live), output).await
+        CliCommand::Nodes { name: None, all, live, on, .. } => {
+            cluster::nodes(node, ListScope::new(*all, *live), on.as_ref(), output).await
         }
         CliCommand::Services { all, live } => {
             cluster::services(node, ListScope::new(*all, *live), output).await
@@ -208,7 +208,7 @@ async fn dispatch(
         CliCommand::Policy { command } => policy::run(command, Some(node), output),
         CliCommand::Top if output == Output::Table => top::top(node).await,
         // A single snapshot, for scripts.
-        CliCommand::Top => cluster::nodes(node, ListScope::LiveAndLost, output).await,
+        CliCommand::Top => cluster::nodes(node, ListScope::LiveAndLost, None, output).await,
         CliCommand::Dashboard(dashboard) => dashboard::dashboard(node, target, dashboard).await,
         // Already handled by the caller.
         CliCommand::Doctor { .. }

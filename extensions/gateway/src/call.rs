@@ -130,7 +130,7 @@ impl ExposedMethod {
         // The providers of an import such as `Stock@hq` are bridges, whereas its selector refers to
         // the nodes of the remote cluster.
         let selector = method.selector.as_ref().filter(|_| !self.service.contains('@'));
-        let Some(selector) = selector else { return false };
+        let Some(selector) = selector.map(nebula::Selector::without_labels) else { return false };
 
         let providers = self.node.cluster().instances(&self.service);
         let mut records =

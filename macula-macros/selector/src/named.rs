@@ -11,7 +11,10 @@ pub fn named_nodes(selector: &Selector) -> Vec<&str> {
     while let Some((clause, is_positive)) = stack.pop() {
         match expression(clause) {
             SelectorExpr::Node(name) if is_positive => names.extend([name.as_str()]),
-            SelectorExpr::Any | SelectorExpr::Tag(_) | SelectorExpr::Node(_) => {}
+            SelectorExpr::Any
+            | SelectorExpr::Tag(_)
+            | SelectorExpr::Node(_)
+            | SelectorExpr::Label(..) => {}
             SelectorExpr::Not(inner) => stack.push((inner, !is_positive)),
             SelectorExpr::All(clauses) | SelectorExpr::Either(clauses) => {
                 stack.extend(clauses.iter().map(|clause| (clause, is_positive)));
@@ -31,7 +34,7 @@ pub fn matches_only_named(selector: &Selector) -> bool {
 fn can_evaluate_to(result: bool, selector: &Selector, name: Option<&str>) -> bool {
     match (expression(selector), result) {
         (SelectorExpr::Any, _) => result,
-        (SelectorExpr::Tag(_), _) => true,
+        (SelectorExpr::Tag(_) | SelectorExpr::Label(..), _) => true,
         (SelectorExpr::Node(_), _) => {
             name.is_some_and(|name| selector.matches(name, &BTreeSet::new())) == result
         }

@@ -126,7 +126,8 @@ pub fn check(nodes: &NodeTags, selector: &Selector) -> Result<(), UnknownInSelec
         let known = names().map(str::to_owned).collect();
         return Err(UnknownInSelector::Node { name: name.to_owned(), close, known });
     }
-    if !nodes.iter().any(|(name, tags)| selector.matches(name, tags)) {
+    let declared_part = selector.without_labels();
+    if !nodes.iter().any(|(name, tags)| declared_part.matches(name, tags)) {
         return Err(UnknownInSelector::NoMatch { selector: selector.to_string() });
     }
     Ok(())

@@ -36,7 +36,11 @@ fn expand_for(tokens: TokenStream, features: &CargoFeatures) -> TokenStream {
     }
     let roles = branches.arms.iter().flat_map(|arm| &arm.selector);
     for role in roles.flat_map(|selector| &selector.names) {
-        if let Some(message) = role_error(role.text(), features) {
+        if macula_selector::has_labels(&role.clause) {
+            errors.push(
+                role.error("a label changes at run time, so it cannot select code; use a tag"),
+            );
+        } else if let Some(message) = role_error(role.text(), features) {
             errors.push(role.error(message));
         }
     }

@@ -19,7 +19,7 @@ pub(crate) struct SpannedSelector {
     pub(crate) names: Vec<SpannedName>,
 }
 
-/// One `&tag` or `@node` in the source.
+/// One tag, node or label clause in the source.
 #[derive(Debug)]
 pub(crate) struct SpannedName {
     pub(crate) clause: Selector,
@@ -57,7 +57,8 @@ impl SpannedSelector {
                     LitStr::new(name, spanned.map_or_else(Span::call_site, |token| token.end_span));
                 return quote!(feature = #feature);
             }
-            SelectorExpr::Any => (quote!(all), &[][..]),
+            // `on_nodes!` reports a label as an error.
+            SelectorExpr::Any | SelectorExpr::Label(..) => (quote!(all), &[][..]),
             SelectorExpr::Not(inner) => (quote!(not), std::slice::from_ref(inner)),
             SelectorExpr::All(clauses) => (quote!(all), &clauses[..]),
             SelectorExpr::Either(alternatives) => (quote!(any), &alternatives[..]),

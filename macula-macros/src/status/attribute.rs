@@ -7,7 +7,7 @@ use syn::{Attribute, Lit, LitStr, Meta, Path};
 use crate::options::{AttrOption, options};
 use crate::recover::CompileErrors;
 
-const VARIANT_OPTIONS: &str = "code, public, name, message, transparent";
+const VARIANT_OPTIONS: &str = "code, public, name, message, failover, transparent";
 const TYPE_OPTIONS: &str = "crate";
 const FIELD_OPTIONS: &str = "data";
 /// The maximum length of a status code. Must match nebula's limit.
@@ -22,6 +22,7 @@ pub(super) struct VariantOptions {
     pub(super) public: Option<Ident>,
     pub(super) name: Option<LitStr>,
     pub(super) message: Option<LitStr>,
+    pub(super) fails_over: bool,
     pub(super) transparent: Option<Ident>,
 }
 
@@ -82,6 +83,7 @@ pub(super) fn parse_variant_options(
             "message" => {
                 parsed.message = option.string_value("No such user", message_error, errors)
             }
+            "failover" => parsed.fails_over = option.flag(errors),
             "transparent" => parsed.transparent = flag_ident(option, errors),
             _ => report_unknown(option, "a variant", VARIANT_OPTIONS, errors),
         }

@@ -26,6 +26,7 @@
 //!   record of a node that becomes a member again.
 //! - **Facts**, such as machine load, do not change the record. They are gossiped separately as
 //!   small, unsigned, opaque blobs, and expire after a minute.
+//! - **[Labels]** do not change the record either. They are unsigned, and replicated as deltas.
 //!
 //! # Limits
 //! A record is at most 64 KiB long, and the other constants here limit its fields. A
@@ -37,12 +38,14 @@
 
 pub(crate) mod encoding;
 pub(crate) mod facts;
+pub(crate) mod labels;
 pub(crate) mod record;
 pub(crate) mod replica;
 pub mod standing;
 mod view;
 
 pub use encoding::Metadata;
+pub use labels::{LabelError, Labels};
 pub(crate) use record::MAX_RECORD_BYTES;
 pub use record::{
     MAX_METADATA, MAX_METADATA_KEY_BYTES, MAX_METADATA_VALUE_BYTES, MAX_METHODS, MAX_NAME_BYTES,

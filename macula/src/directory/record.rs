@@ -102,6 +102,8 @@ optional_fields! {
         5 => pub is_provisional: bool,
         /// See [`NodeRecord::tcp_port`].
         6 => pub tcp_port: Option<u16>,
+        /// Identifies the [labels](crate::Mesh::labels) of this run of the node, once it has set one.
+        7 => pub label_set: Option<[u8; 8]>,
     }
 }
 

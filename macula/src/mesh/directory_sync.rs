@@ -1,6 +1,7 @@
 //! Directory replication between a node and its peers: push, pull and anti-entropy.
 
 pub(crate) mod fact_broadcast;
+pub(crate) mod labels;
 mod missed_failures;
 mod missed_generations;
 
@@ -13,6 +14,7 @@ use rand::RngExt;
 use rand::seq::IteratorRandom;
 use tokio::time::{Instant, sleep_until};
 
+use self::labels::SharedLabels;
 use super::base::Core;
 use super::base::cluster::{Cluster, ClusterState};
 use super::base::connections::{Connections, MAX_RECORDS_PER_PULL};
@@ -52,7 +54,7 @@ pub(crate) const MISSED_GOSSIP_DELAY: Duration = Duration::from_secs(1);
 /// Maximum number of missed nodes dialled per round.
 const MAX_MISSED_NODE_DIALS: usize = 4;
 
-/// Exchanges records and facts with peers.
+/// Exchanges records, labels and facts with peers.
 pub(crate) struct DirectorySync {
     local: Arc<LocalNode>,
     reach: Arc<Reachability>,
@@ -64,6 +66,7 @@ pub(crate) struct DirectorySync {
     publisher: Arc<RecordPublisher>,
     partial_mesh: Arc<PartialMesh>,
     enforcer: Arc<TrustEnforcer>,
+    labels: Arc<SharedLabels>,
     /// The last digest of a peer differed, but had no record that this node accepts.
     is_diverged: AtomicBool,
 }
@@ -87,6 +90,7 @@ impl DirectorySync {
             publisher: publisher.clone(),
             partial_mesh: partial_mesh.clone(),
             enforcer: enforcer.clone(),
+            labels: SharedLabels::new(),
             is_diverged: AtomicBool::default(),
         })
     }
@@ -95,6 +99,7 @@ impl DirectorySync {
     /// skipped if the peer is certain to be up to date: neither side is `joining`, and no record
     /// has changed for a while.
     pub(crate) fn send_directory_state(&self, link: &Arc<PeerLink>, joining: bool) {
+        self.greet_with_labels(link);
         let (local_record, summary) = {
             let state = self.cluster.state();
             let joined = !joining && self.join_status.has_member_table() && !self.local.is_partial;
@@ -154,6 +159,7 @@ impl DirectorySync {
                 if inserted == RecordInsertResult::New && is_member {
                     self.reporter.log_up(node);
                 }
+                self.pull_labels(link, &record);
                 if self.local.is_partial {
                     self.admit_by_record(&record);
                 } else if !self.local.is_hidden() {
@@ -276,6 +282,7 @@ impl DirectorySync {
         self.connections.close_unused();
         self.connections.send_keep_alives();
         self.cluster.expire_departed();
+        self.expire_labels();
     }
 
     /// Runs once per round: compares directories with one peer, sends facts, and removes dead
@@ -324,6 +331,7 @@ impl DirectorySync {
             }
             let Some(last_channel) = channels.last() else { continue };
             cursor = last_channel.link.peer.id;
+            self.compare_labels(&last_channel.link);
             if let (Some(channel), Some(summary)) = (channels.first(), summary) {
                 self.connections.send_counted(&channel.link, Message::Summary(summary));
             }

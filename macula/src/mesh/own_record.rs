@@ -331,6 +331,7 @@ impl RecordPublisher {
         // Assume the worst case: the flags are set, and the version has its longest encoding.
         record.optional.is_searching = true;
         record.optional.is_provisional = true;
+        record.optional.label_set = Some([0; 8]);
         record.version = u64::MAX;
         record.encode()?;
         Ok(())

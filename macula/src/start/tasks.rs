@@ -47,6 +47,7 @@ pub(super) fn spawn_tasks(inner: &Arc<MeshInner>, inputs: mpsc::Receiver<Members
             Acceptor::new(&inner.core, &inner.supervisor, &inner.hidden_peers, &inner.dispatcher);
         local.tasks.spawn(acceptor.accept_peers());
         local.tasks.spawn(inner.directory.clone().run_directory_sync());
+        local.tasks.spawn(inner.directory.clone().push_labels());
         let monitor = IncidentMonitor::new(&inner.core, &inner.dialler, &inner.members);
         local.tasks.spawn(monitor.record_ongoing_incidents());
     }

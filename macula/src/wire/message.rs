@@ -64,6 +64,8 @@ pub(crate) enum Message {
     GetMembers,
     /// The sender's known load reports, encoded by the directory module.
     LoadReports(Bytes),
+    /// Concerns the labels of nodes, and is encoded by the directory module.
+    Labels(Bytes),
     /// The sender is leaving the cluster.
     Goodbye,
     /// The sender has answered every request that it started on this connection, and will start no
@@ -141,6 +143,7 @@ mod kind {
     pub(super) const LOAD_REPORTS: u8 = 20;
     pub(super) const ITEM_LIMIT: u8 = 33;
     pub(super) const STALLED: u8 = 34;
+    pub(super) const LABELS: u8 = 35;
     /// Never assigned to a message.
     pub(super) const UNKNOWN: u8 = 255;
 }
@@ -220,6 +223,7 @@ impl Message {
             Self::Members(bytes) => put_bytes(out, kind::MEMBERS, bytes),
             Self::GetMembers => out.push(kind::GET_MEMBERS),
             Self::LoadReports(bytes) => put_bytes(out, kind::LOAD_REPORTS, bytes),
+            Self::Labels(bytes) => put_bytes(out, kind::LABELS, bytes),
             Self::Goodbye => out.push(kind::GOODBYE),
             Self::Done => out.push(kind::DONE),
             Self::StreamReply { call, state, headers, items } => {
@@ -272,6 +276,7 @@ impl Message {
             Self::Record(bytes)
             | Self::Digest(bytes)
             | Self::Members(bytes)
+            | Self::Labels(bytes)
             | Self::LoadReports(bytes) => bytes.len(),
             Self::Pull(nodes) => nodes.len() * 32,
             Self::Trust(message) => message.body_len(),
@@ -287,6 +292,7 @@ impl Message {
             Self::Record(bytes)
             | Self::Digest(bytes)
             | Self::Members(bytes)
+            | Self::Labels(bytes)
             | Self::LoadReports(bytes) => std::mem::take(bytes),
             _ => Bytes::new(),
         };
@@ -349,6 +355,7 @@ impl Message {
             kind::DIGEST => return Ok(Self::Digest(fields.rest())),
             kind::MEMBERS => return Ok(Self::Members(fields.rest())),
             kind::LOAD_REPORTS => return Ok(Self::LoadReports(fields.rest())),
+            kind::LABELS => return Ok(Self::Labels(fields.rest())),
             kind::PULL => return decode_pull(&fields.rest()),
             kind::CANCEL => Self::Cancel { id: fields.varint()? },
             kind::EXTEND => Self::Extend { id: fields.varint()?, by: fields.micros()? },

@@ -16,8 +16,9 @@
 //! # }
 //! ```
 
+pub use macula::directory::{LabelError, Labels};
 pub use macula::identity::NodeId;
-pub use macula::{Io, Reach, RelayLimits, StartError};
+pub use macula::{Io, Label, Reach, RelayLimits, StartError};
 #[cfg(feature = "json")]
 pub use nebula_schema::SchemaDefinitions;
 
@@ -28,7 +29,7 @@ pub use crate::cluster::routing::{Routing, ShareError};
 pub use crate::cluster::{
     BadVersion, IntoSelector, NodeFacts, NodeInfo, NodeName, Nodes, NodesIter, Runtime,
     SelectorFault, SelectorParseError, Tag, TopologyError, TopologyHash, UnknownInSelector,
-    VersionRequirement, node, parse, tag,
+    VersionRequirement, label, node, parse, tag,
 };
 pub use crate::contract::info::description::{
     ArgumentDescription, MethodDescription, ServiceDescription,

@@ -6,7 +6,7 @@
 //! |---|---|
 //! | calls | [`Call`], [`Executed`] |
 //! | multicast | [`Replies`], [`Reply`], [`Entry`], [`Votes`], [`FirstError`], [`QuorumError`], [`at_least`], [`available_majority`] |
-//! | choosing nodes | [`Selector`], [`node()`], [`Policy`], [`Topology`] |
+//! | choosing nodes | [`Selector`], [`node()`], [`label()`], [`Policy`], [`Topology`] |
 //!
 //! It re-exports no derive macro of another crate: programs depend on `serde` themselves.
 
@@ -23,5 +23,5 @@ pub use crate::stream::Stream;
 pub use crate::call::{
     Entry, Executed, FirstError, QuorumError, Replies, Reply, Votes, at_least, available_majority,
 };
-pub use crate::nodes::{Policy, node};
+pub use crate::nodes::{Policy, label, node};
 pub use crate::{Call, IntoStatus, Selector, Status, Topology};

@@ -236,10 +236,7 @@ impl ProviderQuery<'_> {
         // A call that selects nodes means those of the local cluster, unless its service has an
         // `@`.
         let selects_nodes = !matches!(call.targets, TargetFilter::AnyNode) && !name.contains('@');
-        let has_picker =
-            matches!(call.targets, TargetFilter::PickPending(_) | TargetFilter::Picked(_));
-        let stays_local =
-            !call.via.has_fallback() || selects_nodes || has_picker || !call.method.is_global();
+        let stays_local = !call.via.has_fallback() || selects_nodes || !call.method.is_global();
         let exclusion = if stays_local {
             Some(
                 "is a bridge to a remote cluster, but this call stays in the local cluster"
@@ -251,7 +248,7 @@ impl ProviderQuery<'_> {
             Some("is shutting down".to_owned())
         } else {
             call.targets
-                .exclusion_reason(record)
+                .exclusion_reason(&local_node.mesh, record)
                 .or_else(|| self.offer_exclusion_reason(service, id))
         };
 

@@ -30,6 +30,9 @@ const MAX_INTERVAL: Duration = Duration::from_millis(1250);
 /// Unchanged gauges are sent once per this many intervals, for new nodes and lost datagrams.
 const HEARTBEAT_INTERVALS: u32 = 3;
 
+/// The bits of a gauge that was never set. Unlike a cleared gauge, it takes a slot.
+const NEVER_SET: u64 = f64::NAN.to_bits() | 1;
+
 /// A number that a node publishes to the whole cluster: see [`Node::gauge`](crate::Node::gauge).
 ///
 /// Updates are single atomic operations, so they can be made on a hot path. Clones share the value,
@@ -38,7 +41,7 @@ const HEARTBEAT_INTERVALS: u32 = 3;
 pub struct Gauge(Arc<AtomicU64>);
 
 impl Gauge {
-    /// Sets the value. NaN or an infinity clears the gauge, so that other nodes see no value.
+    /// Sets the value. NaN or an infinity [clears](Self::clear) the gauge.
     #[inline]
     pub fn set(&self, value: f64) {
         self.0.store(value.to_bits(), Relaxed);
@@ -51,9 +54,20 @@ impl Gauge {
         self.0.try_update(Relaxed, Relaxed, add).discard("`add` returns `Some`");
     }
 
+    /// Removes the value, and frees the gauge's slot among the 16 of its node. If it is set again while
+    /// other gauges have all slots, it is published once one is free, and an error is logged.
+    pub fn clear(&self) {
+        self.set(f64::NAN);
+    }
+
     /// The current value, if there is one.
     pub(crate) fn get(&self) -> Option<f64> {
         finite(self.0.load(Relaxed))
+    }
+
+    fn is_cleared(&self) -> bool {
+        let bits = self.0.load(Relaxed);
+        bits != NEVER_SET && finite(bits).is_none()
     }
 }
 
@@ -73,8 +87,10 @@ pub enum GaugeError {
         Safe(.0)
     )]
     InvalidName(String),
-    /// The node already has 16 other gauges.
-    #[error("cannot create gauge `{0}`: a node can have at most {MAX_GAUGES} gauges")]
+    /// The node already has 16 other gauges that are not cleared.
+    #[error(
+        "cannot create gauge `{0}`: a node can have at most {MAX_GAUGES} gauges; clear one, or use labels"
+    )]
     TooMany(String),
 }
 
@@ -83,52 +99,68 @@ impl_into_error!(GaugeError);
 /// The gauges of the local node.
 #[derive(Debug, Default)]
 pub(crate) struct GaugeRegistry {
-    gauges: Mutex<Vec<(Box<str>, Gauge)>>,
+    /// In the order of their claims to a slot. `None` until the first gauge is created.
+    gauges: Mutex<Option<Vec<(Box<str>, Gauge)>>>,
     /// Lets `publish` start once there is a gauge.
     created: Notify,
 }
 
 impl GaugeRegistry {
     pub(crate) fn get_or_create(&self, name: &str) -> Result<Gauge, GaugeError> {
-        let mut gauges = self.gauges.lock();
-        if let Some((_, gauge)) = gauges.iter().find(|(existing, _)| **existing == *name) {
-            return Ok(gauge.clone());
-        }
         if !is_valid_name(name) {
             return Err(GaugeError::InvalidName(name.chars().take(64).collect()));
         }
-        if gauges.len() == MAX_GAUGES {
+        let mut gauges = self.gauges.lock();
+        let gauges = gauges.get_or_insert_default();
+
+        // Without a value or a handle, nothing is left of a gauge.
+        gauges.retain(|(_, gauge)| gauge.get().is_some() || Arc::strong_count(&gauge.0) > 1);
+        if let Some((_, gauge)) = gauges.iter().find(|(existing, _)| **existing == *name) {
+            return Ok(gauge.clone());
+        }
+        if gauges.iter().filter(|(_, gauge)| !gauge.is_cleared()).count() >= MAX_GAUGES {
             return Err(GaugeError::TooMany(name.to_owned()));
         }
 
-        let gauge = Gauge(Arc::new(AtomicU64::new(f64::NAN.to_bits())));
+        let gauge = Gauge(Arc::new(AtomicU64::new(NEVER_SET)));
         gauges.push((name.into(), gauge.clone()));
+        gauges.sort_by_cached_key(|(_, gauge)| gauge.is_cleared());
         self.created.notify_one();
         Ok(gauge)
     }
 
-    fn values(&self) -> GaugeValues {
+    /// The values, and the name of a gauge that has found no slot, if there is one. `None` if this
+    /// node has never created a gauge.
+    fn values(&self) -> Option<(GaugeValues, Option<Box<str>>)> {
         let gauges = self.gauges.lock();
-        gauges.iter().filter_map(|(name, gauge)| Some((&**name, gauge.get()?))).collect()
+        let mut set =
+            gauges.as_ref()?.iter().filter_map(|(name, gauge)| Some((&**name, gauge.get()?)));
+        let values = set.by_ref().take(MAX_GAUGES).collect();
+        Some((values, set.next().map(|(name, _)| name.into())))
     }
 
     /// The current values for a peer, unless this node has never created a gauge.
     pub(crate) fn encoded(&self) -> Option<Vec<u8>> {
-        let has_gauges = !self.gauges.lock().is_empty();
-        has_gauges.then(|| self.values().encode())
+        self.values().map(|(values, _)| values.encode())
     }
 
     /// Waits until the first gauge is created, then publishes the gauges forever.
     pub(crate) async fn publish(&self, mesh: &Mesh) {
         self.created.notified().await;
         let mut last: Option<(GaugeValues, Instant)> = None;
+        let mut reported = None;
 
         loop {
             let members = u32::try_from(mesh.view().nodes().len()).unwrap_or(u32::MAX);
             let interval = (INTERVAL_PER_MEMBER * members).clamp(MIN_INTERVAL, MAX_INTERVAL);
             sleep(interval).await;
 
-            let values = self.values();
+            let (values, surplus) = self.values().unwrap_or_default();
+            if let Some(gauge) = surplus.as_deref().filter(|_| surplus != reported) {
+                tracing::error!(target: "nebula::cluster::live", gauge, "cannot publish a gauge: others have taken all slots since it was cleared");
+            }
+            reported = surplus;
+
             let is_due = |(sent, sent_at): &(_, Instant)| {
                 *sent != values || sent_at.elapsed() >= interval * HEARTBEAT_INTERVALS
             };

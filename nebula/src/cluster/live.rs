@@ -5,7 +5,7 @@
 //! view changes, and with each sample of this machine. The terms:
 //!
 //! - The *view* is the mesh's list of live nodes, each with the *record* that the node announces.
-//! - The *snapshot* (`Nodes`) adds each node's metrics sample, gauges and load to the view.
+//! - The *snapshot* (`Nodes`) adds each node's labels, metrics sample, gauges and load to the view.
 //! - The *callers* are the names and tags that handlers see in `Context::caller`.
 //! - A *roster* lists the nodes that should serve a service, including lost ones. It needs the
 //!   *departures*, a replicated table of the nodes that have left or were lost, which
@@ -18,6 +18,8 @@ mod absent;
 mod known;
 mod refresh;
 mod seen;
+#[cfg(test)]
+mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicBool;
@@ -148,6 +150,12 @@ impl LiveCluster {
     #[inline]
     pub(crate) fn nodes(&self) -> Nodes {
         Nodes(self.nodes.load_full())
+    }
+
+    /// Reads one node of the newest snapshot, which is cheaper than taking the snapshot.
+    #[inline]
+    pub(crate) fn read_node<T>(&self, id: NodeId, read: impl FnOnce(&NodeInfo) -> T) -> Option<T> {
+        self.nodes.load().get(id).map(read)
     }
 
     pub(crate) fn gauges(&self) -> &GaugeRegistry {
@@ -395,6 +403,7 @@ pub(crate) fn node_facts(
     let mut facts = NodeFacts::new(record.node, record.name.clone());
     facts.is_self = record.node == mesh.id();
     facts.tags = record.tags.clone();
+    facts.labels = mesh.labels(&record.node).unwrap_or_default();
     facts.addr = record.addr();
     facts.needs_relay = record.needs_relay();
     facts.is_relay = record.is_relay();
@@ -417,61 +426,4 @@ pub(crate) fn node_facts(
         facts.path = peer.connected.then(|| path_to(mesh, &record.node));
     }
     facts
-}
-
-#[cfg(test)]
-mod tests {
-    use super::refresh::REFRESH_INTERVAL;
-    use super::*;
-    use crate::{api, service};
-
-    #[test]
-    fn snapshot_is_empty_before_the_first_refresh() {
-        // NOD-07
-        let live = LiveCluster::new(ClusterAccess::Direct);
-        assert!(live.nodes().is_empty() && live.nodes().is_empty());
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn snapshot_is_refreshed_every_second() {
-        // NOD-05
-        let builder = crate::node::Node::builder("a").cookie("of this test");
-        let network = macula::MemoryNetwork::new(1);
-        let node = builder.memory(network, "10.0.0.1:1".parse().unwrap()).start().await.unwrap();
-        for _ in 0..2 {
-            assert_eq!(node.nodes().len(), 1);
-            node.live().nodes.store(Nodes::new(Vec::new()).0);
-            assert!(node.nodes().is_empty(), "reading must not refresh the snapshot");
-            tokio::time::sleep(REFRESH_INTERVAL + Duration::from_millis(1)).await;
-        }
-        assert_eq!(node.nodes().len(), 1);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn snapshot_is_not_refreshed_for_each_of_many_services() {
-        let builder = crate::node::Node::builder("a").cookie("of this test");
-        let network = macula::MemoryNetwork::new(1);
-        let node = builder.memory(network, "10.0.0.1:1".parse().unwrap()).start().await.unwrap();
-        let (mut refreshed, mut refreshes) = (node.live().refreshed.subscribe(), 0);
-        for number in 0..200 {
-            let service = crate::serve::instance::Service::new(Nothing).name(format!("s{number}"));
-            node.serve(service).await.unwrap();
-            tokio::task::yield_now().await;
-            refreshes += usize::from(refreshed.has_changed().unwrap());
-            refreshed.mark_unchanged();
-        }
-        assert!(refreshes < 100, "{refreshes}");
-    }
-
-    #[service(global)]
-    trait Idle {
-        #[api]
-        async fn ping(&self);
-    }
-
-    struct Nothing;
-
-    impl Idle for Nothing {
-        async fn ping(&self) {}
-    }
 }

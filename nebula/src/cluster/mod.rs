@@ -12,6 +12,7 @@ mod cgroup;
 pub(crate) mod departures;
 pub(crate) mod fetch;
 pub(crate) mod gauge;
+pub(crate) mod labels;
 pub(crate) mod live;
 pub(crate) mod logic;
 pub(crate) mod peer_topologies;
@@ -23,7 +24,7 @@ pub(crate) mod topology_cell;
 pub(crate) use macula_selector::short_name;
 pub use macula_selector::topology::TopologyError;
 pub use macula_selector::{
-    Selector, SelectorFault, SelectorParseError, UnknownInSelector, node, parse, tag,
+    Selector, SelectorFault, SelectorParseError, UnknownInSelector, label, node, parse, tag,
 };
 
 pub use logic::names::{IntoSelector, NodeName, Tag};

@@ -174,7 +174,17 @@ impl From<Share> for ShareConfig {
 /// let per_worker = Score::new(|node| Some(-node.gauge("jobs")? / node.gauge("workers")?));
 /// ```
 #[derive(Clone)]
-pub struct Score(Arc<ScoreFn>);
+pub struct Score(Rating);
+
+#[derive(Clone)]
+enum Rating {
+    /// The gauge, times 1 or -1.
+    Gauge {
+        name: Arc<str>,
+        sign: f64,
+    },
+    Closure(Arc<ScoreFn>),
+}
 
 type ScoreFn = dyn Fn(&NodeInfo) -> Option<f64> + Send + Sync;
 
@@ -183,23 +193,32 @@ impl Score {
     /// the closure returns `None` or NaN, or panics. The closure may run once per eligible node on
     /// every call.
     pub fn new(score: impl Fn(&NodeInfo) -> Option<f64> + Send + Sync + 'static) -> Self {
-        Self(Arc::new(score))
+        Self(Rating::Closure(Arc::new(score)))
     }
 
-    /// Prefers nodes with a higher value of this [gauge](crate::Node::gauge).
+    /// Prefers nodes with a higher value of this [gauge](crate::Node::gauge). If no eligible node has
+    /// it, the calling node logs one warning with the nearest name, and balances by load.
     pub fn highest(gauge: impl Into<String>) -> Self {
-        let gauge = gauge.into();
-        Self::new(move |node| node.gauge(&gauge))
+        Self(Rating::Gauge { name: gauge.into().into(), sign: 1.0 })
     }
 
     /// Prefers nodes with a lower value of this [gauge](crate::Node::gauge).
     pub fn lowest(gauge: impl Into<String>) -> Self {
-        let gauge = gauge.into();
-        Self::new(move |node| Some(-node.gauge(&gauge)?))
+        Self(Rating::Gauge { name: gauge.into().into(), sign: -1.0 })
+    }
+
+    /// The name of the gauge, unless the score is a closure.
+    pub(crate) fn gauge(&self) -> Option<&str> {
+        if let Rating::Gauge { name, .. } = &self.0 { Some(name) } else { None }
     }
 
     pub(crate) fn evaluate(&self, node: &NodeInfo) -> Option<f64> {
-        let score = catch_unwind(AssertUnwindSafe(|| (self.0)(node))).unwrap_or_else(|panic| {
+        let rate = match &self.0 {
+            Rating::Gauge { name, sign } => return Some(sign * node.gauge(name)?),
+            Rating::Closure(rate) => rate,
+        };
+
+        let score = catch_unwind(AssertUnwindSafe(|| rate(node))).unwrap_or_else(|panic| {
             let message = panic_message(panic);
             tracing::warn!(
                 target: "nebula::cluster::choices",

@@ -127,6 +127,7 @@ macro_rules! impl_into_error {
 pub(crate) use impl_into_error;
 
 impl_into_error!(BadServiceName, ExtendError, Status, std::env::VarError);
+impl_into_error!(macula::directory::LabelError);
 
 /// An internal error: the kind of the original error is lost.
 impl IntoStatus for Error {

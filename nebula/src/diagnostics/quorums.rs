@@ -133,7 +133,7 @@ fn report(
     let spec = CallSpec { options, ..CallSpec::new(&client_state, method) };
     spec.unsent_call(Delivery::Multicast).map(|call| {
         let query = ProviderQuery { local_node: node.calling_node(), call: &call };
-        let providers = query.find(&node.mesh().view()).nodes.into();
+        let providers = query.providers(&node.mesh().view());
         let roster = CallRoster::get(query.local_node, &call, selector.as_ref(), &providers);
 
         // With a configured total or a topology, only the roster's voters count, and not every

@@ -60,6 +60,12 @@ impl<'a> HubQuery<'a> {
         let ProviderQuery { local_node, call } = query;
 
         let reject = |why| Err(NoCandidates::Final(call.empty_report().with_fatal_error(why)));
+        if call.has_picker() || call.filter.is_some() {
+            return reject(
+                "`pick` and `filter` need node metrics, which hubs do not have; use a selector or `among`",
+            );
+        }
+
         let kind =
             if call.method.is_served_by_leaves() { NodeKind::Leaves } else { NodeKind::Members };
         let filter = match &call.targets {
@@ -68,11 +74,6 @@ impl<'a> HubQuery<'a> {
             TargetFilter::Node(id) => Filter::Node(*id),
             TargetFilter::Among(set) => {
                 Filter::Names(set.names.iter().map(ToString::to_string).collect())
-            }
-            TargetFilter::PickPending(_) | TargetFilter::Picked(_) => {
-                return reject(
-                    "`pick` needs node metrics, which hubs do not have; use a selector or `among`",
-                );
             }
         };
 

@@ -22,6 +22,7 @@ use macula::rpc::{
     Answer, CastTerms, CastWindow, Handler, HandlerError, HandlerFuture, Incoming, Method, Service,
     StopReason,
 };
+use macula_selector::has_labels;
 use nebula_util::discard::Discard as _;
 
 use serde::Serialize;
@@ -31,6 +32,7 @@ use tokio_util::task::TaskTracker;
 use crate::call::plan::roster::{CallRoster, settled_roster};
 use crate::call::reply::NodeRef;
 use crate::cluster::Selector;
+use crate::cluster::labels::selects;
 use crate::contract::fields::CallHints;
 use crate::events::leaves as events;
 use crate::events::leaves::{
@@ -324,6 +326,13 @@ fn add_missing_members(
     listing.missing.extend(roster.nodes.missing.iter().cloned());
     listing.unlisted.unnamed_replicas = roster.unnamed(node) as u64;
 
+    // The roster ignores labels, so it also has the live members that those exclude.
+    let view = node.mesh.view();
+    for record in view.nodes().iter().filter_map(|member| member.record.as_deref()) {
+        if has_labels(selector) && selects(&node.mesh, selector, record) == Some(false) {
+            listing.missing.remove(&record.name);
+        }
+    }
     for node in listed.iter() {
         listing.missing.remove(&*node.name);
     }

@@ -131,6 +131,10 @@ impl<'a> AttemptErrors<'a> {
                 self.rejection = Some(error);
                 return false;
             }
+            (error @ RpcError::Draining, Some(reason @ Reason::Declined(_))) => {
+                incoming.lease.reply_field(&reason);
+                self.rejection.get_or_insert(error);
+            }
             // The error is of no use to the caller.
             (
                 RpcError::Unreachable(_)

@@ -1,10 +1,43 @@
-//! A node's gauges and routing rules.
+//! A node's labels, gauges and routing rules.
+
+use macula::Label;
+use macula::directory::LabelError;
 
 use crate::cluster::gauge::{Gauge, GaugeError};
 use crate::cluster::routing::Routing;
 use crate::node::Node;
 
 impl Node {
+    /// Adds a value to this node's label `key`, until the returned guard is dropped. A key can have
+    /// many values, and calls [select](crate::nodes::label) nodes by them.
+    ///
+    /// A change reaches the connected nodes within a second. In a cluster with more members than
+    /// `Limits::kept_connections`, the others take a few seconds more. So a call can arrive for a
+    /// label that is gone, and its handler should then [decline](crate::guide::routing#declining-a-call).
+    ///
+    /// Labels are not authenticated: any member can forge those of any node. They therefore grant no
+    /// access, and never lower the total of a majority.
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> nebula::Result<()> {
+    /// let node = nebula::Node::builder("gpu-1").realm("doc-label").start().await?;
+    /// let loaded = node.label("model", "meta-llama/Llama-3.1-8B")?;
+    /// drop(loaded); // before the model is unloaded
+    /// # node.shutdown().await
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// - The key is not 1 to 64 ASCII letters, digits, `_`, `.`, `-` or `/`.
+    /// - The value is not 1 to 256 bytes long, or has an invisible character.
+    /// - The node already has 1,024 other labels, counting each value.
+    /// - The node is hidden, or a leaf.
+    pub fn label(&self, key: &str, value: impl AsRef<str>) -> Result<Label, LabelError> {
+        self.mesh().label(key, value.as_ref())
+    }
+
     /// Gets or creates this node's gauge `name`. A new gauge has no value.
     ///
     /// Its value reaches the [snapshot](Self::nodes) of every node within about two seconds, for
@@ -27,7 +60,7 @@ impl Node {
     ///
     /// # Errors
     ///
-    /// Fails if the node already has 16 other gauges, or if the name is not 1 to 32 ASCII letters,
+    /// Fails if the node already has 16 other gauges that are not [cleared](Gauge::clear), or if the name is not 1 to 32 ASCII letters,
     /// digits, `_`, `.` or `-`.
     pub fn gauge(&self, name: &str) -> Result<Gauge, GaugeError> {
         self.calling_node().live.gauges().get_or_create(name)

@@ -5,7 +5,7 @@
 use std::any::Any;
 use std::time::Duration;
 
-use macula::rpc::{Executed, HandlerError, Phase, RpcError, StopReason};
+use macula::rpc::{CallControl, Executed, HandlerError, Phase, Reason, RpcError, StopReason};
 use nebula_util::panics::panic_message;
 
 use super::plugin::Refusal;
@@ -62,6 +62,17 @@ impl Failure {
             }
             Self::Undecodable(_) => (Phase::Reply, Executed::Yes),
         }
+    }
+
+    /// Like [`into_handler_error`](Self::into_handler_error), but also tells the caller why the handler
+    /// has declined, if it has.
+    pub(crate) fn into_reply(self, call: &CallControl) -> HandlerError {
+        if let Self::Refused { refusal, .. } = &self
+            && let Some(reason) = refusal.decline_reason()
+        {
+            call.reply_field(&Reason::Declined(reason.to_owned()));
+        }
+        self.into_handler_error()
     }
 
     /// Converts a service failure into the error sent to a remote caller.

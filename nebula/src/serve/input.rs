@@ -13,8 +13,10 @@ use std::task::{Context as TaskContext, Poll, ready};
 use pin_project_lite::pin_project;
 
 use super::failure::Failure;
+use super::plugin::Refusal;
 use crate::contract::context::Context;
 use crate::contract::payload::method::Method;
+use crate::contract::payload::shape::ShapeOf as _;
 use crate::contract::payload::values::{CallValues, TypedPayload};
 
 /// A request to a dispatcher: to start a handler, or to create the container for a call's values
@@ -222,10 +224,17 @@ where
         task: &mut TaskContext<'_>,
         values: &mut dyn TypedPayload,
     ) -> Poll<Result<(), Box<Failure>>> {
-        let returned = ready!(self.project().future.poll(task));
+        let reply = C::convert(ready!(self.project().future.poll(task)));
+        if M::may_decline()
+            && let Some(reason) = M::Shape::decline_reason(&reply)
+        {
+            let executed = false;
+            return Poll::Ready(Err(Failure::refused(Refusal::declined(&reason), executed)));
+        }
+
         let values: &mut dyn Any = values;
         if let Some(values) = values.downcast_mut::<CallValues<M>>() {
-            values.set_reply(C::convert(returned));
+            values.set_reply(reply);
         }
         Poll::Ready(Ok(()))
     }

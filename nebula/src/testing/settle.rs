@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::select_all;
+use macula::directory::Labels;
 use macula::identity::NodeId;
 use nebula_util::discard::Discard as _;
 use tokio::sync::watch;
@@ -133,8 +134,9 @@ struct MembershipView {
     members: BTreeMap<NodeId, Option<RecordVersion>>,
     /// The names in those records.
     names: BTreeMap<NodeId, String>,
-    /// The nodes listed by `Node::nodes`.
-    snapshot: BTreeSet<NodeId>,
+    labels: Labels,
+    /// The nodes listed by `Node::nodes`, with their labels.
+    snapshot: BTreeMap<NodeId, Labels>,
 }
 
 fn view_of(node: &Node) -> MembershipView {
@@ -148,7 +150,8 @@ fn view_of(node: &Node) -> MembershipView {
         record_version: node.mesh().record(&node.id()).map(|record| version(&record)),
         members,
         names: records().filter_map(|(id, record)| Some((id, record?.name.clone()))).collect(),
-        snapshot: node.nodes().iter().map(|node| node.id()).collect(),
+        labels: node.mesh().labels(&node.id()).unwrap_or_default(),
+        snapshot: node.nodes().iter().map(|node| (node.id(), node.labels().clone())).collect(),
     }
 }
 
@@ -162,14 +165,17 @@ fn differences(local: &MembershipView, reachable: &[&MembershipView]) -> Vec<Str
             Some(known) if *known != other.record_version => {
                 found.push(format!("has a stale record of {}", other.name));
             }
-            Some(_) if !local.snapshot.contains(&other.id) => {
+            Some(_) if !local.snapshot.contains_key(&other.id) => {
                 found.push(format!("does not list {} in its snapshot", other.name));
+            }
+            Some(_) if local.snapshot.get(&other.id) != Some(&other.labels) => {
+                found.push(format!("has stale labels of {}", other.name));
             }
             Some(_) => {}
         }
     }
     let reachable: BTreeSet<_> = reachable.iter().map(|other| other.id).collect();
-    for id in local.members.keys().chain(&local.snapshot).collect::<BTreeSet<_>>() {
+    for id in local.members.keys().chain(local.snapshot.keys()).collect::<BTreeSet<_>>() {
         let name = || local.names.get(id).cloned().unwrap_or_else(|| id.short());
         match (reachable.contains(id), local.members.contains_key(id)) {
             (true, _) => {}
@@ -196,7 +202,8 @@ mod tests {
             record_version: Some((1, 1)),
             members: members.iter().map(|member| (id(*member), Some((1, 1)))).collect(),
             names: members.iter().map(|member| (id(*member), format!("n{member}"))).collect(),
-            snapshot: members.iter().map(|member| id(*member)).collect(),
+            labels: Labels::default(),
+            snapshot: members.iter().map(|member| (id(*member), Labels::default())).collect(),
         }
     }
 
@@ -226,7 +233,7 @@ mod tests {
         assert_eq!(differences(&lacking, &[&one, &two]), ["has no record of n2"]);
         let mut slow = one.clone();
         slow.snapshot.remove(&id(2));
-        slow.snapshot.insert(id(9));
+        slow.snapshot.insert(id(9), Labels::default());
         let words = differences(&slow, &[&one, &two]);
         assert_eq!(words[0], "does not list n2 in its snapshot");
         assert!(words[1].starts_with("still lists "), "{words:?}");

@@ -325,7 +325,7 @@ fn waiting_cast_runs_its_failover_closure_once() {
         for _ in 0..100 {
             let mut names = ["db-0", "db-1"].into_iter();
             let next = move |nodes: nebula::nodes::Nodes| nodes.by_name(names.next()?);
-            visits.record().pick_with_failover(next).cast().await.unwrap();
+            visits.record().pick(next).cast().await.unwrap();
         }
         assert_eq!(site.started().await, [100, 0]);
     });
@@ -341,7 +341,7 @@ fn waiting_casts_pick_again_if_their_node_stops_or_crashes() {
                 let mut names = ["db-0", "db-1"].into_iter();
                 let next =
                     move |nodes: nebula::nodes::Nodes| names.find_map(|name| nodes.by_name(name));
-                visits.record().pick_with_failover(next).cast().into_future()
+                visits.record().pick(next).cast().into_future()
             });
 
             let stop = async {

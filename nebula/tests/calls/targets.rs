@@ -158,8 +158,9 @@ async fn picked_node_is_never_replaced_by_another() {
     workers(&web, 2).await;
     let work = WorkClient::new(&web);
     // The picked node rejects the call, since it has just started draining.
-    let picked = work.name().pick(|nodes| {
-        a.mesh().drain();
+    let mesh = a.mesh().clone();
+    let picked = work.name().pick(move |nodes| {
+        mesh.drain();
         nodes.by_name("a")
     });
     let error = picked.await.unwrap_err();
@@ -241,14 +242,14 @@ async fn call_from_a_cancelled_handler(node: &Node, hedge: bool) -> CallError {
 }
 
 #[tokio::test(start_paused = true)]
-async fn pick_runs_after_the_join_and_fails_immediately_without_a_result() {
+async fn pick_runs_after_the_join_and_fails_immediately_if_it_must_not_wait() {
     let mut cluster = Cluster::new();
     let web = cluster.client("web").await;
     let (_a, _) = cluster.worker("a").await;
     workers(&web, 1).await;
     let work = WorkClient::new(&web);
     let begun = Instant::now();
-    let nobody = work.name().pick(|_| None).await.unwrap_err();
+    let nobody = work.name().no_wait().pick(|_| None).await.unwrap_err();
     assert!(nobody.to_string().contains("a (was not picked)"), "{nobody}");
     let panics = work.name().pick(|_| panic!("no idea")).await.unwrap_err();
     assert!(panics.to_string().contains("panicked: no idea"), "{panics}");

@@ -261,3 +261,25 @@ async fn casts_of_a_leaf_to_its_own_service_wait_for_their_window() {
         assert_eq!(fleet.take_runs(), [("till-1".to_owned(), 400)].into());
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn leaf_selects_members_by_label_but_has_no_labels_or_filters() {
+    let mut fleet = Fleet::new(1);
+    fleet.start(1, 1).await;
+    let mut ledgers = Vec::new();
+    for name in ["ledger-1", "ledger-2"] {
+        let ledger = fleet.node("member", name, "db");
+        ledgers.push(ledger.serve_fresh(|| Service::new(Ledger).open_to_leaves()).start().await);
+    }
+    let _held = ledgers[1].label("shop", "7").unwrap();
+    fleet.cluster.settle().await;
+
+    let sales = SalesClient::new(&fleet.leaves[0]);
+    for _ in 0..20 {
+        let reply = sales.caller().on(label("shop", "7")).reply().await.unwrap();
+        assert_eq!(&*reply.node.name, "ledger-2");
+    }
+    assert_matches!(sales.caller().on(label("shop", "8")).await, Err(CallError::NoProvider(_)));
+    assert_eq!(sales.caller().filter(|_| true).await.unwrap_err().executed(), Executed::No);
+    assert_matches!(fleet.leaves[0].label("k", "v"), Err(nebula::nodes::LabelError::Hidden));
+}

@@ -254,8 +254,7 @@ async fn span_of_a_failover_names_the_node_that_answered() {
     let _guard = spans.listen();
     cluster.pause(&replicas[0]);
 
-    let call =
-        client.seen().pick_with_failover(|nodes| nodes.by_name("db-1").or(nodes.by_name("db-2")));
+    let call = client.seen().pick(|nodes| nodes.by_name("db-1").or(nodes.by_name("db-2")));
     call.await.unwrap();
     assert_eq!(only_call(&spans), ["ok", "db-2", "db-1", ""]);
 

@@ -77,6 +77,19 @@ fn kv_example_hands_a_missed_write_to_the_restarted_replica() {
 }
 
 #[test]
+fn models_example_answers_each_request_while_its_workers_change() {
+    assert_has_lines(
+        &output_of(env!("CARGO_BIN_EXE_models")),
+        &[
+            "scaled from zero: gpu-1",
+            "another model:    gpu-2",
+            "after eviction:   gpu-2",
+            "scaled down:      gpu-1",
+        ],
+    );
+}
+
+#[test]
 fn selectors_example_prints_chosen_nodes_and_why_others_are_excluded() {
     let story = output_of(env!("CARGO_BIN_EXE_selectors"));
     assert_has_lines(

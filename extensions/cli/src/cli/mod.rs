@@ -87,8 +87,8 @@ pub(crate) enum CliCommand {
         /// List the leaves that are attached to hubs; exits with 6 if a hub is missing
         #[arg(long)]
         leaves: bool,
-        /// List only the leaves that match this selector, such as `&eu`
-        #[arg(long, value_name = "SELECTOR", requires = "leaves", conflicts_with = "name")]
+        /// List only the nodes that match this selector, such as `&eu` or `model=llama`
+        #[arg(long, value_name = "SELECTOR", conflicts_with = "name")]
         on: Option<nebula::Selector>,
     },
     /// List services and the nodes that serve them

@@ -13,10 +13,11 @@ use serde::Serialize;
 use tokio::time::{sleep, timeout};
 
 use super::micros;
-use crate::output::{age, latency, natural_order};
+use crate::output::{age, join_limited, latency, natural_order};
 
 /// How long to wait for the metrics of all nodes.
 const METRICS_TIMEOUT: Duration = Duration::from_millis(1500);
+const MAX_LABELS_IN_CELL: usize = 2;
 
 /// A node with its latest metrics, which are `None` until they arrive.
 #[derive(Clone, Debug, Serialize)]
@@ -31,6 +32,9 @@ pub(crate) struct NodeRow {
     #[serde(skip)]
     pub(crate) is_forgotten: bool,
     pub(crate) tags: Vec<String>,
+    /// The values of each label key.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) labels: BTreeMap<String, Vec<String>>,
     pub(crate) services: Vec<String>,
     /// For a node behind a NAT, its private address.
     pub(crate) address: Option<SocketAddr>,
@@ -148,6 +152,11 @@ impl NodeRow {
             unix_links: runtime.unix_links,
         });
 
+        let mut labels = BTreeMap::<_, Vec<_>>::new();
+        for (key, value) in node.labels().iter() {
+            labels.entry(key.to_owned()).or_default().push(value.to_owned());
+        }
+
         let is_voter = node.services().any(|name| name == nebula::extend::locks::SERVICE);
         let services = node.services().filter(|name| !is_internal_service(name));
         Self {
@@ -162,6 +171,7 @@ impl NodeRow {
             is_revoked: false,
             is_forgotten: false,
             tags: node.tags().iter().cloned().collect(),
+            labels,
             services: services.map(str::to_owned).collect(),
             address: node.addr(),
             machine: node.machine().map(str::to_owned),
@@ -187,6 +197,7 @@ impl NodeRow {
             is_revoked: node.is_revoked,
             is_forgotten: node.is_forgotten && !node.has_left,
             tags: node.tags.clone(),
+            labels: BTreeMap::new(),
             services: node.services.clone(),
             address: node.addr,
             machine: Some(node.machine.clone()).filter(|name| !name.is_empty()),
@@ -220,6 +231,7 @@ impl NodeRow {
             "ADDRESS" => Some(self.address_text()),
             "MACHINE" => self.machine.clone(),
             "TAGS" => Some(self.tags.join(" ")),
+            "LABELS" => Some(join_limited(self.label_clauses(), MAX_LABELS_IN_CELL)),
             "GAUGES" => self.gauges_text(),
             "LINKS" => self.links_text(),
             "VERSION" => self.metrics.as_ref().map(|metrics| metrics.version.clone()),
@@ -230,6 +242,13 @@ impl NodeRow {
             _ => metric.map(|count| count.to_string()),
         };
         text.unwrap_or_else(|| "-".to_owned())
+    }
+
+    /// Each label as the selector that matches it.
+    pub(crate) fn label_clauses(&self) -> impl Iterator<Item = String> {
+        self.labels.iter().flat_map(|(key, values)| {
+            values.iter().map(move |value| nebula::nodes::label(key, value).to_string())
+        })
     }
 
     /// `2 tcp, 1 unix`, or `None` without links.
@@ -325,6 +344,7 @@ impl NodeRow {
             is_revoked: false,
             is_forgotten: false,
             tags: Vec::new(),
+            labels: BTreeMap::new(),
             services: Vec::new(),
             address: Some(([10, 0, 0, machine], 9443).into()),
             machine: Some(format!("h{machine}")),

@@ -41,6 +41,7 @@ fn record() -> NodeRecord {
             is_searching: true,
             is_provisional: true,
             tcp_port: Some(443),
+            label_set: Default::default(),
         },
     }
 }

@@ -126,30 +126,42 @@ impl DirectorySync {
         link.send_datagram(datagram);
     }
 
-    /// Sends one datagram, whose first byte is `kind`, to each connected member. If this node may
-    /// stay connected to all members, it also dials the others.
+    /// Sends one datagram, whose first byte is `kind`, to the members.
     fn broadcast(self: &Arc<Self>, kind: u8, mut batch: Vec<LoadReportBatchEntry>) {
-        let members = Vec::from_iter(self.cluster.state().members().values().copied());
-        let reaches_all =
-            members.len() <= self.local.limits.kept_connections && !self.local.is_partial;
-
         // If every node sends to every member, none needs forwarded facts. Only the first entry,
         // which is this node's fact, is sent.
-        if reaches_all {
+        if self.reaches_all_members() {
             batch.truncate(1);
         }
 
         let datagram = datagram(kind, &batch);
+        self.for_each_member(move |this, link| this.send_broadcast(link, datagram.clone()));
+    }
+
+    /// Whether this node may stay connected to all members.
+    fn reaches_all_members(&self) -> bool {
+        self.cluster.state().members().len() <= self.local.limits.kept_connections
+            && !self.local.is_partial
+    }
+
+    /// Calls `send` with the link of each connected member. If this node may stay connected to all
+    /// members, it also dials the others.
+    pub(super) fn for_each_member(
+        self: &Arc<Self>,
+        send: impl Fn(&Self, &Arc<PeerLink>) + Clone + Send + 'static,
+    ) {
+        let members = Vec::from_iter(self.cluster.state().members().values().copied());
+        let reaches_all = self.reaches_all_members();
         for member in members {
             match self.connections.channel(&member.id) {
-                Some(channel) => self.send_broadcast(&channel.link, datagram.clone()),
+                Some(channel) => send(self, &channel.link),
                 None if reaches_all && !self.connections.pool().is_failing(&member.id) => {
                     let this = Arc::clone(self);
-                    let datagram = datagram.clone();
+                    let send = send.clone();
                     // The dial task already logs a failure and records it for the member's backoff.
                     self.local.tasks.spawn(async move {
                         if let Ok(channel) = this.dialler.channel_to(member.id, member.addr).await {
-                            this.send_broadcast(&channel.link, datagram);
+                            send(&this, &channel.link);
                         }
                     });
                 }

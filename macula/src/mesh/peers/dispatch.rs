@@ -18,6 +18,7 @@ use crate::mesh::base::local::LocalNode;
 use crate::mesh::dial::Dialler;
 use crate::mesh::dial::hole_punching::CANDIDATES;
 use crate::mesh::directory_sync::fact_broadcast::BROADCAST;
+use crate::mesh::directory_sync::labels::Sender;
 use crate::mesh::directory_sync::{DirectorySync, LOAD_REPORTS};
 use crate::mesh::gossip::members::MEMBERSHIP;
 use crate::mesh::trust::TrustEnforcer;
@@ -146,6 +147,7 @@ impl ControlMessageHandler for PeerMessageHandler {
             Message::Summary(summary) => dispatcher.directory.on_summary(link, summary),
             Message::Digest(bytes) => dispatcher.directory.on_digest(link, &bytes),
             Message::Pull(nodes) => dispatcher.directory.on_pull(link, &nodes),
+            Message::Labels(bytes) => dispatcher.directory.on_labels(link, &bytes, Sender::Member),
             Message::Members(table) => {
                 if self.expects_member_table.swap(false, Ordering::Relaxed) {
                     let input = MembershipInput::Table(link.peer.id, table);

@@ -28,6 +28,7 @@ use crate::mesh::base::local::LocalNode;
 use crate::mesh::dial::Dialler;
 use crate::mesh::directory_sync::DirectorySync;
 use crate::mesh::directory_sync::fact_broadcast::BROADCAST;
+use crate::mesh::directory_sync::labels::Sender;
 use crate::mesh::gossip::members::MemberTracker;
 use crate::mesh::trust::TrustEnforcer;
 use crate::rpc::channel::{Channel, ControlMessageHandler};
@@ -172,6 +173,7 @@ impl ClusterFollower {
 
         contact.send_if_open(request);
         contact.send_if_open(Message::Summary(self.cluster.state().replica().summary()));
+        self.directory.compare_labels(contact);
     }
 
     /// Dials some of the known members. Unresponsive members are removed, so that the seeds are
@@ -290,6 +292,7 @@ impl ControlMessageHandler for MemberMessageHandler {
         match message {
             Message::Record(bytes) => follower.directory.on_record(link, bytes),
             Message::Digest(bytes) => follower.directory.on_digest(link, &bytes),
+            Message::Labels(bytes) => follower.directory.on_labels(link, &bytes, Sender::Member),
             Message::LoadReports(bytes) => follower.directory.on_load_reports(&bytes),
             Message::Members(table) => {
                 match read_members(&table, follower.local.limits.max_members) {

@@ -24,6 +24,7 @@ use crate::mesh::base::connections::Connections;
 use crate::mesh::base::local::LocalNode;
 use crate::mesh::base::reporter::Reporter;
 use crate::mesh::directory_sync::DirectorySync;
+use crate::mesh::directory_sync::labels::Sender;
 use crate::mesh::trust::TrustEnforcer;
 use crate::rpc::channel::{Channel, ControlMessageHandler};
 use crate::transport::link::{LaneStream, PeerLink};
@@ -264,6 +265,9 @@ impl ControlMessageHandler for HiddenPeerHandler {
             Message::GetMembers => hidden_peers.send_members(link),
             Message::Summary(summary) => hidden_peers.directory.on_summary(link, summary),
             Message::Pull(nodes) => hidden_peers.directory.on_pull(link, &nodes),
+            Message::Labels(bytes) => {
+                hidden_peers.directory.on_labels(link, &bytes, Sender::Hidden)
+            }
             Message::Goodbye => self.on_goodbye(channel),
             Message::Fleet(message) => self.on_fleet_message(channel, *message),
             Message::Trust(message) => hidden_peers.enforcer.on_trust_message(link, message),

@@ -69,6 +69,7 @@ fn message() -> impl Strategy<Value = Message> {
         body().prop_map(Message::Members),
         Just(Message::GetMembers),
         body().prop_map(Message::LoadReports),
+        body().prop_map(Message::Labels),
         Just(Message::Goodbye),
         Just(Message::Done),
         (any::<(u64, bool)>(), headers(), body()).prop_map(

@@ -42,6 +42,7 @@ use crate::call::plan::tracked;
 use crate::call::reply::NodeRef;
 use crate::call::routing::health::Ticket;
 use crate::call::routing::outcome::Outcome;
+use crate::call::routing::slow_nodes::Workload;
 use crate::cluster::logic::snapshot::path_to;
 use crate::contract::fields::WantsReport;
 use crate::serve::failure::Failure;
@@ -57,6 +58,8 @@ pub(crate) struct RemoteAttempt {
     history: Option<Arc<MethodHistory>>,
     /// `None` once the end of the attempt is reported, or if no router tracks the attempt.
     ticket: Option<Ticket>,
+    /// Set if the router wants the latency of a success.
+    workload: Option<Workload>,
     watch: Option<Box<Watch>>,
     /// How many times the request was resent in another encoding.
     resends: u8,
@@ -99,6 +102,8 @@ pub(crate) struct AttemptOptions<'t, 'w> {
     pub(crate) route: RouteRef<'t>,
     /// Whether the call could go to another node.
     pub(crate) has_alternative: bool,
+    /// See [`Route::workload`](crate::call::routing::route::Route::workload).
+    pub(crate) workload: Option<Workload>,
     /// The polling task's context, needed to send the request immediately. If `None`, the request
     /// is sent on the first poll.
     pub(crate) task: Option<&'t Context<'w>>,
@@ -140,6 +145,7 @@ impl RemoteAttempt {
             response,
             route: None,
             history: call.attempt_history().cloned(),
+            workload: None,
             watch: None,
             resends: 0,
             is_waker_registered: false,
@@ -159,7 +165,7 @@ impl RemoteAttempt {
         args: &mut Arguments<'_>,
         options: AttemptOptions<'_, '_>,
     ) -> Result<Self, String> {
-        let AttemptOptions { began, route, has_alternative, task } = options;
+        let AttemptOptions { began, route, has_alternative, workload, task } = options;
         let mut terms =
             RequestTerms::new(call, call.signature_key_for(local_node, &target.id, route));
         terms.has_alternative = has_alternative;
@@ -191,6 +197,7 @@ impl RemoteAttempt {
 
         let mut attempt = Self::new(call, target, terms, began, ticket, ResponseFuture::default());
         attempt.route = route.cloned();
+        attempt.workload = workload;
         let is_sampled =
             || history.is_some_and(|history| history.router.batcher.requests_run_time());
         attempt.terms.requests_run_time =

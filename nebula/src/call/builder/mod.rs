@@ -4,6 +4,7 @@
 //! [`multicast`](super::multicast) call or a [`cast`].
 
 pub(crate) mod cast;
+mod choose;
 mod replicas;
 mod routing;
 pub(crate) mod unicast;
@@ -22,14 +23,13 @@ use crate::call::method::CalledMethod;
 use crate::call::multicast::all::All;
 use crate::call::multicast::quorum::{First, Quorum};
 use crate::call::options::not_a_future::not_a_future;
-use crate::call::options::picker::{NodePicker, RepeatedPick};
 use crate::call::plan::spec::{CallSpec, CallTarget, UnsentCall};
 use crate::call::plan::state::ClientState;
 use crate::call::quorum::threshold::{
-    AnyTarget, ChoosesNodes, Configured, PickedTarget, Threshold,
+    AnyTarget, ChoosesNodes, Configured, Threshold,
 };
 use crate::call::unicast::future::Unicast;
-use crate::cluster::{IntoSelector, NodeInfo, Nodes};
+use crate::cluster::IntoSelector;
 use crate::contract::info::Stragglers;
 use crate::contract::info::policy::Policy;
 use crate::contract::payload::method::{Error, Idempotent, Method, Value};
@@ -61,8 +61,8 @@ use crate::contract::payload::streams::SentToMany;
 /// | to | options |
 /// |---|---|
 /// | limit the time | [`timeout`](Self::timeout), [`max_extensions`](Self::max_extensions), [`idle`](Self::idle) |
-/// | restrict the nodes | [`on`](Self::on), [`to`](Self::to), [`among`](Self::among), [`near_only`](Self::near_only) |
-/// | choose nodes with a closure | [`pick`](Self::pick), [`pick_with_failover`](Self::pick_with_failover), [`pick_many`](Self::pick_many) |
+/// | restrict the nodes | [`on`](Self::on), [`filter`](Self::filter), [`to`](Self::to), [`among`](Self::among), [`near_only`](Self::near_only) |
+/// | choose nodes with a closure | [`pick`](Self::pick), [`pick_many`](Self::pick_many) |
 /// | steer among the nodes | [`policy`](Self::policy), [`prefer`](Self::prefer), [`share`](Self::share), [`share_key`](Self::share_key), [`balance_by`](Self::balance_by) |
 /// | wait, or try elsewhere | [`wait_for_provider`](Self::wait_for_provider), [`no_wait`](Self::no_wait), [`wait_for_capacity`](Self::wait_for_capacity), [`failover_if`](Self::failover_if) |
 /// | send more than the arguments | [`header`](Self::header), [`priority`](Self::priority) |
@@ -104,7 +104,8 @@ pub struct Call<'a, M: Method, Targets = AnyTarget> {
 impl<'a, M: Method> Call<'a, M> {
     pub(crate) fn new(client_state: &'a ClientState, args: M::Args, input: M::Input) -> Self {
         let method = CalledMethod::typed::<M>(client_state.renamed);
-        let spec = CallSpec::new(client_state, method);
+        let mut spec = CallSpec::new(client_state, method);
+        spec.may_decline = M::may_decline();
         Self { spec, args, input, targets: PhantomData }
     }
 
@@ -112,7 +113,7 @@ impl<'a, M: Method> Call<'a, M> {
     /// without falling back to other nodes.
     ///
     /// Write the selector with `sel!`, parse it from a string (`{:#}` shows the position of a parse
-    /// error), or combine `tag(..)` and `node(..)` with `&`, `|` and `!`. If the node has a
+    /// error), or combine `tag(..)`, `node(..)` and `label(..)` with `&`, `|` and `!`. If the node has a
     /// topology, a selector with an undeclared tag or name fails the call. Selectors in attributes
     /// are checked when the node starts.
     pub fn on(mut self, selector: impl IntoSelector) -> Call<'a, M, Configured> {
@@ -136,67 +137,6 @@ impl<'a, M: Method> Call<'a, M> {
     /// ```
     pub fn to(mut self, node: impl ToNode) -> Call<'a, M, Configured> {
         self.spec.target = node.into_target().to_call_target();
-        self.into_typestate()
-    }
-
-    /// Sends the call to the node that `choose` picks from the method's current providers.
-    ///
-    /// The providers are sorted by name, and their metrics can be seconds old, so many callers that
-    /// pick a minimum choose the same node. To spread load, use [`balance_by`](Self::balance_by).
-    ///
-    /// Unless all nodes are unresponsive, an unresponsive node is returned only by
-    /// [`by_name`](Nodes::by_name), [`get`](Nodes::get) or
-    /// [`matching`](Nodes::matching), and only if no other node matches. A node that was ejected for
-    /// failed calls reports the highest load, CPU and memory usage.
-    ///
-    /// The closure runs once, so the call cannot fail over: see
-    /// [`pick_with_failover`](Self::pick_with_failover).
-    ///
-    /// The closure sees only the nodes that the selector of the client, the method or the contract
-    /// allows. The call fails if the closure picks no node or panics.
-    pub fn pick(
-        self,
-        choose: impl FnOnce(Nodes) -> Option<NodeInfo> + Send + 'a,
-    ) -> Call<'a, M, PickedTarget> {
-        self.pick_many(choose)
-    }
-
-    /// Like [`pick`](Self::pick), but the closure may run several times.
-    ///
-    /// The closure is first called with the healthy providers. If it picks none, it is called again
-    /// with the unresponsive and ejected providers included. If the attempt fails and the call may
-    /// be retried, the closure picks again from the untried providers.
-    ///
-    /// ```
-    /// # use nebula::prelude::*;
-    /// # #[service(global)]
-    /// # trait Render { #[api(idempotent)] async fn frame(&self, number: u32) -> Vec<u8>; }
-    /// # async fn run(render: RenderClient) -> nebula::Result<()> {
-    /// let call = render.frame(7);
-    /// let has_model = |node: &nebula::nodes::NodeInfo| node.gauge("model_loaded") == Some(1.0);
-    /// let image = call.pick_with_failover(move |nodes| nodes.iter().find(has_model)).await?;
-    /// # Ok(())
-    /// # }
-    /// ```
-    pub fn pick_with_failover(
-        mut self,
-        choose: impl FnMut(Nodes) -> Option<NodeInfo> + Send + 'static,
-    ) -> Call<'a, M, PickedTarget> {
-        self.spec.target = CallTarget::Pick(Some(NodePicker::Repeated(RepeatedPick::new(choose))));
-        self.into_typestate()
-    }
-
-    /// Sends the call once to each node that `choose` picks from the method's current providers.
-    ///
-    /// The closure runs once, and selectors apply as for [`pick`](Self::pick). The order of its
-    /// result, duplicates, and nodes that it was not given are ignored. For a multicast call, it
-    /// also sees unresponsive and ejected nodes. A quorum of picked nodes cannot use `majority()`.
-    pub fn pick_many<I: IntoIterator<Item = NodeInfo>>(
-        mut self,
-        choose: impl FnOnce(Nodes) -> I + Send + 'a,
-    ) -> Call<'a, M, PickedTarget> {
-        let pick = NodePicker::Once(Box::new(|nodes| choose(nodes).into_iter().collect()));
-        self.spec.target = CallTarget::Pick(Some(pick));
         self.into_typestate()
     }
 }

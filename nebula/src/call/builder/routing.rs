@@ -42,8 +42,8 @@ impl<M: Method, Targets> Call<'_, M, Targets> {
     /// another call only if all of those are unreachable, or the call has failed over from each. Use
     /// a selector to exclude nodes.
     ///
-    /// The closure of [`pick`](Self::pick) sees the group only within its share, unless it looks a
-    /// node of the group up, or no other node is left.
+    /// The closure of [`pick`](Self::pick) sees the group only within its share, unless it picks no
+    /// other node.
     ///
     /// ```
     /// # use nebula::{Share, prelude::*};

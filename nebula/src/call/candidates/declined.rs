@@ -7,12 +7,14 @@
 use nebula_util::discard::Discard as _;
 use tokio::time::{Instant, timeout_at};
 
+use super::names::with_name;
 use super::{Candidates, NoCandidates};
 use crate::call::error::attempt::{Attempt, Outcome};
 use crate::call::error::attempt_log::AttemptLog;
 use crate::call::options::picker::RepeatedPick;
 use crate::call::plan::calling_node::CallingNode;
 use crate::call::plan::outgoing::{OutgoingCall, TargetFilter};
+use crate::call::plan::proxy::ProviderQuery;
 use crate::call::plan::roster::{CallRoster, JOIN_TIMEOUT};
 use crate::call::reply::NodeRef;
 
@@ -77,7 +79,9 @@ impl Candidates {
         // A member that is not among the candidates has not declined.
         let has_untried = match &call.targets {
             // Some names of the replica set have a candidate, but not all.
-            TargetFilter::Among(set) => (1..set.names.len()).contains(&self.nodes.len()),
+            TargetFilter::Among(set) if call.filter.is_none() => {
+                (1..set.names.len()).contains(&self.nodes.len())
+            }
             _ => repick.is_some_and(|pick| {
                 pick.has_untried
                     || pick.has_missing
@@ -87,6 +91,7 @@ impl Candidates {
         let has_all_members = |local_node| {
             CallRoster::for_unicast(local_node, call, &self.nodes)
                 .is_none_or(|roster| roster.is_complete(local_node))
+                && (!call.is_narrowed() || self.are_all_selected(local_node, call))
         };
 
         // The roster knows whether providers of this cluster are missing. For the candidates of a
@@ -99,5 +104,21 @@ impl Candidates {
                 .filter(|_| self.route.is_none())
                 .is_none_or(has_all_members)
             && self.route.as_ref().is_none_or(|route| route.is_complete(call))
+    }
+
+    /// Whether the labels and the filter of the call exclude each of its other providers, and no
+    /// member of its replica set is absent.
+    fn are_all_selected(&self, local_node: &CallingNode, call: &OutgoingCall) -> bool {
+        let query = ProviderQuery { local_node, call };
+        let providers = query.providers(&local_node.mesh.view());
+        let is_accounted_for =
+            |node: &NodeRef| self.nodes.contains(node) || query.selects(&node.id) == Some(false);
+        let has_all_replicas = match &call.targets {
+            TargetFilter::Among(set) => {
+                set.names.iter().all(|name| !with_name(&providers, name).is_empty())
+            }
+            _ => true,
+        };
+        has_all_replicas && providers.iter().all(is_accounted_for)
     }
 }

@@ -1,6 +1,7 @@
 //! Finds the nodes to which a call may be sent.
 //!
 //! [`query`] finds candidates in one view of the cluster, or explains why there are none.
+//! [`narrowing`] applies labels and filters.
 //! [`waiting`] waits for a candidate to appear, [`providers`] feeds the router, and [`pick`] lets
 //! a closure choose. Otherwise [`routing`](super::routing) chooses among the candidates.
 //!
@@ -12,6 +13,7 @@
 mod declined;
 mod denials;
 pub(crate) mod names;
+mod narrowing;
 pub(crate) mod pick;
 mod providers;
 pub(crate) mod query;
@@ -26,7 +28,7 @@ use tokio_util::sync::CancellationToken;
 use crate::call::error::candidate_report::CandidateReport;
 use crate::call::plan::calling_node::{CallingNode, in_runtime};
 pub(crate) use crate::call::plan::no_candidates::NoCandidates;
-use crate::call::plan::outgoing::{OutgoingCall, TargetFilter};
+use crate::call::plan::outgoing::{Choice, OutgoingCall, TargetFilter};
 use crate::call::plan::proxy::{ProviderQuery, Proxied, ProxyRoute};
 use crate::call::reply::NodeRef;
 use crate::contract::info::ProviderWaitLimit;
@@ -101,10 +103,9 @@ impl Candidates {
         }
 
         match (&call.targets, &call.topology) {
-            (
-                TargetFilter::Selector(selector) | TargetFilter::PickPending(Some(selector)),
-                Some(declared),
-            ) => declared.topology.check(selector).or_else(|unknown| reject(&unknown.to_string())),
+            (TargetFilter::Selector(selector), Some(declared)) => {
+                declared.topology.check(selector).or_else(|unknown| reject(&unknown.to_string()))
+            }
             (TargetFilter::Among(replicas), _) if replicas.sets.iter().any(Vec::is_empty) => {
                 reject("the replica set is empty; pass at least one node name to `among`")
             }
@@ -163,7 +164,7 @@ impl Candidates {
 
         let query = ProviderQuery { local_node, call };
         Err(match query.find(view).other_signature {
-            Some((node, theirs)) if !matches!(call.targets, TargetFilter::PickPending(_)) => {
+            Some((node, theirs)) if !matches!(call.choice, Choice::Pending) => {
                 NoCandidates::Incompatible(node, theirs)
             }
             _ => NoCandidates::Transient(add_join_attempts(local_node, call, query.report(view))),

@@ -1,8 +1,7 @@
 //! Lets the application's closure pick among the candidates, with their last known load and health.
 //!
-//! The closure of `Call::pick` runs once. That of `pick_with_failover`, a `RepeatedPick`, runs
-//! again on failover, and the driver keeps it in `repick` in between. The call's `targets` are
-//! `PickPending` until the closure has run, and `Picked` afterwards.
+//! The closure of `Call::pick`, a `RepeatedPick`, runs again on failover, and the driver keeps it in
+//! `repick` in between. The call's `choice` is `Pending` until the closure has picked a node.
 //!
 //! A node is *within its share* unless a traffic split (`Call::share`) keeps this call from it.
 
@@ -16,10 +15,10 @@ use super::{Candidates, NoCandidates};
 use crate::call::error::candidate_report::CandidateReport;
 use crate::call::options::picker::{NodePicker, RepeatedPick};
 use crate::call::plan::calling_node::CallingNode;
-use crate::call::plan::outgoing::{OutgoingCall, TargetFilter};
+use crate::call::plan::outgoing::{Choice, OutgoingCall};
 use crate::call::plan::roster::CallRoster;
 use crate::call::reply::NodeRef;
-use crate::call::routing::candidate::{Candidate, Health};
+use crate::call::routing::candidate::Candidate;
 use crate::cluster::live::{node_facts, remote_load};
 use crate::cluster::{NodeInfo, Nodes};
 
@@ -28,14 +27,18 @@ impl RepeatedPick {
     pub(crate) fn restart(mut self: Box<Self>, call: &mut OutgoingCall) -> NodePicker<'static> {
         self.tried.clear();
         self.unused.clear();
-        call.targets = TargetFilter::PickPending(self.selector.clone());
-        NodePicker::Repeated(self)
+        call.choice = Choice::Pending;
+        NodePicker::One(self)
     }
+}
 
+impl NodePicker<'_> {
     /// Offers the untried nodes that are healthy and within their share, then also the unhealthy
-    /// ones, and then all untried nodes, until the closure picks one. Returns at most one node.
-    fn pick(&mut self, mut choices: Vec<PickCandidate>) -> Vec<NodeInfo> {
-        choices.retain(|choice| !self.tried.contains(&choice.info.id()));
+    /// ones, and then all untried nodes, until the closure picks some.
+    fn choose_healthy(&mut self, mut choices: Vec<PickCandidate>) -> Vec<NodeInfo> {
+        if let Self::One(pick) = self {
+            choices.retain(|choice| !pick.tried.contains(&choice.info.id()));
+        }
         let infos = |keep: fn(&&PickCandidate) -> bool| {
             Vec::from_iter(choices.iter().filter(keep).map(|choice| choice.info.clone()))
         };
@@ -46,12 +49,15 @@ impl RepeatedPick {
         sets.dedup_by_key(|set| set.len());
 
         let sets = sets.into_iter().filter(|set| !set.is_empty());
-        let chosen = sets.map(Nodes::new).find_map(&mut self.choose);
+        let mut picks = sets.map(|set| self.choose(Nodes::new(set)));
+        let chosen = picks.find(|chosen| !chosen.is_empty()).unwrap_or_default();
 
-        self.tried.extend(chosen.as_ref().map(NodeInfo::id));
-        self.unused.extend(chosen.as_ref().map(NodeInfo::id));
-        self.has_untried = choices.len() > 1;
-        Vec::from_iter(chosen)
+        if let Self::One(pick) = self {
+            pick.tried.extend(chosen.iter().map(NodeInfo::id));
+            pick.unused.extend(chosen.iter().map(NodeInfo::id));
+            pick.has_untried = choices.len() > 1;
+        }
+        chosen
     }
 }
 
@@ -59,26 +65,6 @@ impl RepeatedPick {
 struct PickCandidate {
     info: NodeInfo,
     candidate: Candidate,
-}
-
-/// Builds the snapshot for a one-shot closure, which cannot be offered the healthy nodes first.
-/// Ejected nodes stay in the snapshot, because the closure may need one of them, but lose every
-/// comparison of load, CPU or memory. Nodes that are unresponsive or beyond their share are found
-/// only by lookups.
-fn one_shot_snapshot(choices: Vec<PickCandidate>) -> Nodes {
-    let mut listed = Vec::new();
-    let mut unlisted = Vec::new();
-    let has_node_within_share =
-        choices.iter().any(|choice| choice.candidate.is_reachable_within_share());
-    for PickCandidate { info, candidate } in choices {
-        match candidate.health {
-            _ if candidate.is_unreachable => unlisted.push(info),
-            _ if candidate.exceeds_share && has_node_within_share => unlisted.push(info),
-            Health::Good => listed.push(info),
-            Health::Deferred | Health::Ejected => listed.push(info.ejected()),
-        }
-    }
-    Nodes::with_fallback(listed, unlisted)
 }
 
 /// What becomes of earlier choices that got no attempt, because they did not answer a ping.
@@ -97,60 +83,47 @@ impl Candidates {
         self,
         local_node: &CallingNode,
         call: &mut OutgoingCall,
-        pick: NodePicker<'_>,
+        picker: &mut NodePicker<'_>,
     ) -> Result<Self, NoCandidates> {
         self.pick_with(local_node, call, |choices| {
-            let nodes = Nodes::new(choices.into_iter().map(|choice| choice.info).collect());
-            match pick {
-                NodePicker::Once(choose) => choose(nodes),
-                NodePicker::Repeated(mut pick) => Vec::from_iter((pick.choose)(nodes)),
-            }
+            picker.choose(Nodes::new(choices.into_iter().map(|choice| choice.info).collect()))
         })
     }
 
-    /// Runs the pick closure of a unicast call, if any. One that can run again is put into `repick`.
-    #[inline]
-    pub(crate) fn pick(
-        found: Result<Self, NoCandidates>,
+    /// Finds the candidates of a unicast call, and waits until its closure picks some.
+    pub(crate) async fn find_and_pick(
+        local_node: &CallingNode,
         call: &mut OutgoingCall,
-        pick: Option<NodePicker<'_>>,
-        repick: &mut Option<Box<RepeatedPick>>,
+        picker: &mut NodePicker<'_>,
     ) -> Result<Self, NoCandidates> {
-        match pick.and_then(|pick| Some((pick, call.local_node.clone()?))) {
-            Some((pick, local_node)) => found?.run_picker(&local_node, call, pick, repick),
-            None => found,
+        let began = Instant::now();
+        loop {
+            let revision = local_node.live.revision();
+            match Self::find_settled(local_node, call).await?.pick(local_node, call, picker) {
+                Err(why) => Self::wait_to_pick(local_node, call, began, revision, why).await?,
+                picked => return picked,
+            }
         }
     }
 
-    fn run_picker(
+    /// Runs the pick closure of a unicast call.
+    pub(crate) fn pick(
         self,
         local_node: &CallingNode,
         call: &mut OutgoingCall,
-        pick: NodePicker<'_>,
-        repick: &mut Option<Box<RepeatedPick>>,
+        picker: &mut NodePicker<'_>,
     ) -> Result<Self, NoCandidates> {
-        // A repeated pick needs these later, but `pick_with` overwrites the call's targets, and
-        // leaves only the picked node as a candidate.
-        let selector = call.targets.selector().cloned();
-        let has_missing = call.failover_if.is_some()
-            && self.route.is_none()
-            && CallRoster::for_unicast(local_node, call, &self.nodes)
-                .is_some_and(|roster| !roster.is_complete(local_node));
-
-        self.pick_with(local_node, call, |choices| match pick {
-            NodePicker::Once(choose) => choose(one_shot_snapshot(choices)),
-            NodePicker::Repeated(mut pick) => {
-                let chosen = pick.pick(choices);
-                pick.selector = selector;
-                pick.has_missing = has_missing;
-                *repick = Some(pick);
-                chosen
-            }
-        })
+        // Afterwards, only the picked node is a candidate.
+        if let NodePicker::One(pick) = picker {
+            pick.has_missing = call.failover_if.is_some()
+                && CallRoster::for_unicast(local_node, call, &self.nodes)
+                    .is_some_and(|roster| !roster.is_complete(local_node));
+        }
+        self.pick_with(local_node, call, |choices| picker.choose_healthy(choices))
     }
 
-    /// Runs the closure in `repick` again. Returns `None`, and leaves the call's targets as they
-    /// were, if there is no such closure or it picks no node.
+    /// Runs the closure in `repick` again. Returns `None`, and leaves the call's choice as it
+    /// was, if there is no such closure or it picks no node.
     pub(crate) fn pick_again(
         call: &mut OutgoingCall,
         repick: &mut Option<Box<RepeatedPick>>,
@@ -163,19 +136,14 @@ impl Candidates {
             pick.tried.retain(|node| !unused.contains(node));
         }
 
-        let pending = TargetFilter::PickPending(pick.selector.clone());
-        let picked = std::mem::replace(&mut call.targets, pending);
-        let next = match Self::find_now(local_node, call) {
-            Ok(found) => {
-                found.run_picker(local_node, call, NodePicker::Repeated(pick), repick).ok()
-            }
-            Err(_) => {
-                *repick = Some(pick);
-                None
-            }
-        };
+        let picked = std::mem::replace(&mut call.choice, Choice::Pending);
+        let mut picker = NodePicker::One(pick);
+        let found = Self::find_now(local_node, call);
+        let next = found.and_then(|found| found.pick(local_node, call, &mut picker)).ok();
+
+        *repick = picker.into_repeated();
         if next.is_none() {
-            call.targets = picked;
+            call.choice = picked;
         }
         next
     }
@@ -189,13 +157,14 @@ impl Candidates {
         choose: impl FnOnce(Vec<PickCandidate>) -> Vec<NodeInfo>,
     ) -> Result<Self, NoCandidates> {
         let choices = self.choices(local_node, call);
-        let (chosen, reason) = match catch_unwind(AssertUnwindSafe(|| choose(choices))) {
-            Ok(chosen) => (chosen, "was not picked".to_owned()),
-            Err(panic) => {
-                let message = panic_message(panic);
-                (Vec::new(), format!("the `pick` closure panicked: {message}"))
-            }
+        let report = |reason: &str| {
+            let add = |why: CandidateReport, node: &NodeRef| why.node(&node.name, reason);
+            self.nodes.iter().fold(call.empty_report(), add)
         };
+        let chosen = catch_unwind(AssertUnwindSafe(|| choose(choices))).map_err(|panic| {
+            let message = panic_message(panic);
+            NoCandidates::Final(report(&format!("the `pick` closure panicked: {message}")))
+        })?;
 
         // The closure may return a node twice, or a node that is no candidate. Taking each pick out
         // of this map ignores both.
@@ -203,12 +172,11 @@ impl Candidates {
             self.nodes.iter().map(|node| (node.id, Some(node))).collect();
         let chosen = chosen.iter().filter_map(|info| unpicked.get_mut(&info.id())?.take().cloned());
         let chosen: Vec<_> = chosen.collect();
-        call.targets = TargetFilter::Picked(chosen.iter().map(|node| node.id).collect());
-
         if chosen.is_empty() {
-            let why = |why: CandidateReport, node: &NodeRef| why.node(&node.name, &reason);
-            return Err(NoCandidates::Final(self.nodes.iter().fold(call.empty_report(), why)));
+            return Err(NoCandidates::Transient(report("was not picked")));
         }
+
+        call.choice = Choice::Picked(chosen.iter().map(|node| node.id).collect());
         Ok(Self::new(local_node, call, chosen.into()))
     }
 
@@ -228,7 +196,9 @@ impl Candidates {
             .unzip();
 
         if let Some(rules) = &call.routing {
-            candidates.iter_mut().for_each(|candidate| rules.apply(local_node, candidate));
+            candidates
+                .iter_mut()
+                .for_each(|candidate| rules.apply(local_node, call.method.names().0, candidate));
         }
 
         // The snapshot's load may be seconds old, so add what this node knows now. The same pass

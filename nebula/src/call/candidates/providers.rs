@@ -17,8 +17,10 @@ use crate::call::routing::candidate::{Candidate, Providers};
 use crate::call::routing::race::InFlight;
 use crate::call::routing::random::RoundRobinKey;
 use crate::call::routing::router::Router;
+use crate::call::routing::slow_nodes::Workload;
 use crate::cluster::logic::snapshot::{Path, path_to};
 use crate::contract::info::policy::Policy;
+use crate::contract::info::sticky_key::StickyKey;
 
 /// Added to the round-trip time of a relayed path, so that every directly connected node ranks
 /// closer.
@@ -130,8 +132,11 @@ impl Providers for CallProviders<'_> {
             candidate.round_trip =
                 candidate.round_trip.map(|round_trip| round_trip + RELAYED_PENALTY);
         }
+        if let Policy::Sticky(_) | Policy::StickyBounded(_) = self.call.policy {
+            candidate.name_hash = StickyKey::of(&*self.candidates.nodes[index].name).as_u64();
+        }
         if let Some(rules) = self.rules() {
-            rules.apply(self.local_node, &mut candidate);
+            rules.apply(self.local_node, self.call.method.names().0, &mut candidate);
         } else if let Some(preferences) = self.preferences() {
             candidate.preference = preferences[index];
         }
@@ -139,7 +144,23 @@ impl Providers for CallProviders<'_> {
     }
 
     fn has_rules(&self) -> bool {
-        self.rules().is_some() || self.preferences().is_some()
+        self.rules().is_some_and(CallRouting::has_levels) || self.preferences().is_some()
+    }
+
+    fn has_score(&self) -> bool {
+        self.rules().is_some_and(CallRouting::has_score)
+    }
+
+    fn workload(&self) -> Option<Workload> {
+        let Self { call, candidates, .. } = self;
+        if !call.counts_for_error_rate || self.has_score() {
+            return None;
+        }
+
+        let is_restricted = call.filter.is_some() || call.targets.selector().is_some();
+        let nodes = candidates.nodes.iter().filter(|_| is_restricted).map(|node| &node.id);
+        let preferred = self.rules().and_then(CallRouting::preferred).map(StickyKey::of);
+        Some(Workload::new(nodes, preferred.map_or(0, StickyKey::as_u64)))
     }
 
     fn is_proxied(&self) -> bool {
@@ -164,12 +185,12 @@ impl Providers for CallProviders<'_> {
         let method = self.call.method.wire_id();
         match &self.call.targets {
             _ if self.call.policy != Policy::RoundRobin || self.count() < 2 => None,
-            _ if self.call.uses_replica_order => None,
+            _ if self.call.uses_replica_order || self.call.has_picker() => None,
             TargetFilter::AnyNode | TargetFilter::Among(_) => {
                 Some(RoundRobinKey::for_method(method))
             }
             TargetFilter::Selector(selector) => Some(RoundRobinKey::for_selector(method, selector)),
-            TargetFilter::Node(_) | TargetFilter::PickPending(_) | TargetFilter::Picked(_) => None,
+            TargetFilter::Node(_) => None,
         }
     }
 }

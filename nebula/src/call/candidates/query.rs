@@ -16,15 +16,15 @@ use std::sync::Arc;
 use macula::directory::standing::{self, Advertising};
 use macula::directory::{NodeRecord, NodeStatus, NodeView, ServiceRecord, View};
 use macula::identity::NodeId;
+use macula_selector::has_labels;
 
 use super::names::{newest, with_name};
 use crate::call::error::candidate_report::{CandidateReport, abridged};
-use crate::call::plan::outgoing::TargetFilter;
-use crate::call::plan::outgoing::served_keys;
+use crate::call::plan::outgoing::{Choice, TargetFilter, served_keys};
 use crate::call::plan::proxy::ProviderQuery;
 use crate::call::providers::provider_cache::{ProviderKey, ProviderList};
 use crate::call::reply::NodeRef;
-use crate::cluster::{VersionRequirement, short_name};
+use crate::cluster::VersionRequirement;
 use crate::contract::info::method::SignatureKey;
 use crate::contract::info::{DIAGNOSTICS_SERVICE, ServiceInfo};
 use crate::serve::served::ServedService;
@@ -41,55 +41,41 @@ pub(crate) struct FoundProviders {
     pub(crate) other_signature: Option<(NodeRef, SignatureKey)>,
 }
 
-impl TargetFilter {
-    /// Returns the reason why a node does not match, if there is one.
-    pub(crate) fn exclusion_reason(&self, record: &NodeRecord) -> Option<String> {
-        match self {
-            Self::AnyNode | Self::PickPending(None) => None,
-            Self::Selector(selector) | Self::PickPending(Some(selector)) => {
-                macula_selector::rejecting_clause(selector, &record.name, &record.tags)
-            }
-            Self::Node(id) => (*id != record.node).then(|| "is not the target node".to_owned()),
-            Self::Among(set) if set.contains(&record.name) => None,
-            Self::Among(set) if set.contains(short_name(&record.name)) => Some(
-                "is listed by its short name, but `to` or `among` needs the full name".to_owned(),
-            ),
-            Self::Among(_) => Some("is not in the replica set".to_owned()),
-            Self::Picked(ids) => (!ids.contains(&record.node)).then(|| "was not picked".to_owned()),
-        }
-    }
-
-    /// Agrees with [`exclusion_reason`](Self::exclusion_reason), but builds no message.
-    fn matches(&self, record: &NodeRecord) -> bool {
-        match self {
-            Self::Node(_) | Self::Picked(_) => self.node_ids().contains(&record.node),
-            Self::Among(set) => set.contains(&record.name),
-            _ => {
-                self.selector().is_none_or(|selector| selector.matches(&record.name, &record.tags))
-            }
-        }
-    }
-
-    /// Returns the nodes that are targeted by their id.
-    pub(crate) fn node_ids(&self) -> &[NodeId] {
-        match self {
-            Self::Node(id) => std::slice::from_ref(id),
-            Self::Picked(ids) => ids,
-            Self::AnyNode | Self::Selector(_) | Self::Among(_) | Self::PickPending(_) => &[],
-        }
-    }
-}
-
 impl ProviderQuery<'_> {
     /// Returns the eligible nodes.
     pub(crate) fn find(&self, view: &View) -> FoundProviders {
-        self.find_among(&self.call.targets, view)
+        self.find_among(view, &|record| self.selects(&record.node) == Some(true))
     }
 
-    /// Returns the nodes to call, usually from the node's `ProviderCache`. For a replica set,
-    /// returns the newest node of each name, in the order of the set.
+    /// Returns the nodes that would be eligible without the call's labels and filter.
+    pub(crate) fn providers(&self, view: &View) -> Arc<[NodeRef]> {
+        match self.call.targets.selector() {
+            Some(selector) => {
+                self.matching(&TargetFilter::Selector(selector.without_labels()), view)
+            }
+            None => self.matching(&self.call.targets, view),
+        }
+    }
+
+    /// Returns the nodes to call. For a replica set, returns the newest node of each name, in the
+    /// order of the set.
     #[inline]
     pub(super) fn eligible(&self, view: &View) -> Arc<[NodeRef]> {
+        let Self { local_node, call } = self;
+        let nodes = match call.choice {
+            Choice::None | Choice::Pending => self.apply_filter(self.matching(&call.targets, view)),
+            Choice::Picked(_) | Choice::Kept(_) => self.find(view).nodes.into(),
+        };
+
+        let TargetFilter::Among(replicas) = &call.targets else { return nodes };
+        let newest_with_name = |name: &Arc<str>| newest(&local_node.mesh, with_name(&nodes, name));
+        replicas.names.iter().filter_map(newest_with_name).cloned().collect()
+    }
+
+    /// Returns the providers that match `targets`, usually from the node's `ProviderCache`. For a
+    /// replica set, it may return all providers.
+    #[inline]
+    fn matching(&self, targets: &TargetFilter, view: &View) -> Arc<[NodeRef]> {
         let Self { local_node, call } = self;
         let key = ProviderKey {
             method: call.method.wire_id(),
@@ -99,33 +85,35 @@ impl ProviderQuery<'_> {
         };
 
         // The cache holds all providers of the method, which `choose` narrows to the targets.
-        let find_all = || self.find_among(&TargetFilter::AnyNode, view).nodes;
-        let choose = |list: &ProviderList| match (&call.targets, call.targets.selector()) {
-            (_, Some(selector)) => list.matching(selector, view),
-            (TargetFilter::Node(id), _) => list.with_id(id),
+        let find_all = || self.find_among(view, &|_| true).nodes;
+        let choose = |list: &ProviderList| match targets {
+            TargetFilter::Selector(selector) => {
+                let revision = has_labels(selector).then(|| local_node.mesh.label_revision());
+                let matches = |record: &_| targets.matches(&local_node.mesh, record) == Some(true);
+                list.matching(selector, revision, view, matches)
+            }
+            TargetFilter::Node(id) => list.with_id(id),
             _ => Arc::clone(&list.nodes),
         };
 
-        // `choose` applies neither a version requirement nor a pick. The cache also returns `None`
-        // if the view lists no provider.
-        let is_cacheable =
-            call.version.is_none() && !matches!(call.targets, TargetFilter::Picked(_));
-        let cached = is_cacheable.then(|| local_node.providers.with(view, key, find_all, choose));
-        let nodes = cached.flatten().unwrap_or_else(|| self.find(view).nodes.into());
-
-        let TargetFilter::Among(replicas) = &call.targets else { return nodes };
-        let newest_with_name = |name: &Arc<str>| newest(&local_node.mesh, with_name(&nodes, name));
-        replicas.names.iter().filter_map(newest_with_name).cloned().collect()
+        // The cache knows no version requirement, and returns `None` if the view lists no provider.
+        let cached =
+            call.version.is_none().then(|| local_node.providers.with(view, key, find_all, choose));
+        cached.flatten().unwrap_or_else(|| {
+            let matches =
+                |record: &NodeRecord| targets.matches(&local_node.mesh, record) == Some(true);
+            self.find_among(view, &matches).nodes.into()
+        })
     }
 
-    /// Searches the view, without the cache, for the eligible nodes that match `targets`.
-    fn find_among(&self, targets: &TargetFilter, view: &View) -> FoundProviders {
+    /// Searches the view, without the cache, for the providers that `matches` accepts.
+    fn find_among(&self, view: &View, matches: &dyn Fn(&NodeRecord) -> bool) -> FoundProviders {
         let Self { local_node, call } = self;
         let mut other_signature = None;
         let mut eligible = Vec::new();
         let matching = |id: &NodeId| {
             let record = view.node(id)?.record.as_ref()?;
-            let is_match = targets.matches(record) && self.accepts_version(record);
+            let is_match = matches(record) && self.accepts_version(record);
             is_match.then(|| (record.name.clone(), *id))
         };
 
@@ -200,7 +188,8 @@ impl ProviderQuery<'_> {
         let reason = |node_view: &NodeView| match &node_view.record {
             None => (node_view.id.short(), Some("has not announced its services yet".to_owned())),
             Some(record) => as_proxy(record).unwrap_or_else(|| {
-                (record.name.clone(), self.exclusion_reason(view, contract, node_view, record))
+                let reason = self.exclusion_reason(view, contract, node_view, record);
+                (record.name.clone(), reason.or_else(|| self.filter_exclusion(&record.node)))
             }),
         };
 
@@ -216,7 +205,7 @@ impl ProviderQuery<'_> {
 
     /// The nodes that the call names, and that are not in the view.
     fn absent_targets(&self, view: &View) -> Vec<String> {
-        let absent = self.call.targets.node_ids().iter().filter(|id| view.node(id).is_none());
+        let absent = self.call.node_ids().iter().filter(|id| view.node(id).is_none());
         let mut absent = Vec::from_iter(absent.map(NodeId::short));
         if let TargetFilter::Among(replicas) = &self.call.targets {
             let live = view.nodes().iter().filter_map(|node| Some(&*node.record.as_ref()?.name));
@@ -240,7 +229,7 @@ impl ProviderQuery<'_> {
         let service = call.method.names().0;
         let is_local = node_view.id == local_node.id();
 
-        if let Some(clause) = call.targets.exclusion_reason(record) {
+        if let Some(clause) = self.target_exclusion(record) {
             return Some(clause);
         }
         if is_local && call.accepting_local().is_some() {

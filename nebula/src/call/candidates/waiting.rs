@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep_until};
 use super::{Candidates, NoCandidates, cancelled};
 use crate::call::error::candidate_report::abridged;
 use crate::call::plan::calling_node::CallingNode;
-use crate::call::plan::outgoing::{CastStep, OutgoingCall, TargetFilter};
+use crate::call::plan::outgoing::{CastStep, Choice, OutgoingCall, TargetFilter};
 use crate::contract::info::ProviderWaitLimit;
 
 /// Timeout for the directory records of live nodes to arrive after this node has joined the
@@ -41,7 +41,7 @@ fn wait_deadline(
     began: Instant,
 ) -> Instant {
     // A node that is targeted by its id was alive once, so if it is not in the view, it is gone.
-    let is_gone = || call.targets.node_ids().iter().any(|id| view.node(id).is_none());
+    let is_gone = || call.node_ids().iter().any(|id| view.node(id).is_none());
     match call.wait {
         ProviderWaitLimit::NoWait => return began,
         _ if call.cast == Some(CastStep::Send) && is_gone() => return began,
@@ -87,16 +87,13 @@ fn missing_nodes(local_node: &CallingNode, call: &OutgoingCall, view: &View) -> 
 
     let declared = local_node.current_topology();
     let names = declared.iter().flat_map(|declared| match &call.targets {
-        TargetFilter::Selector(selector) | TargetFilter::PickPending(Some(selector)) => {
-            declared.topology.configured(selector)
-        }
-        TargetFilter::AnyNode | TargetFilter::PickPending(None) => {
-            declared.topology.names().collect()
-        }
+        _ if matches!(call.choice, Choice::Picked(_)) => Vec::new(),
+        TargetFilter::Selector(selector) => declared.topology.configured(selector),
+        TargetFilter::AnyNode => declared.topology.names().collect(),
         TargetFilter::Among(set) => {
             declared.topology.names().filter(|name| set.contains(name)).collect()
         }
-        TargetFilter::Node(_) | TargetFilter::Picked(_) => Vec::new(),
+        TargetFilter::Node(_) => Vec::new(),
     });
     names.filter(|name| !live.contains(name)).map(str::to_owned).collect()
 }
@@ -144,6 +141,32 @@ impl Candidates {
         no_candidates.may_change(call.wait) && wait_deadline(local_node, call, view, now) > now
     }
 
+    /// Waits for the next snapshot after `revision`, because a closure has picked no node. Fails with
+    /// `why` once the wait that `began` at this time is over.
+    pub(crate) async fn wait_to_pick(
+        local_node: &CallingNode,
+        call: &mut OutgoingCall,
+        began: Instant,
+        revision: u64,
+        why: NoCandidates,
+    ) -> Result<(), NoCandidates> {
+        let until = wait_deadline(local_node, call, &local_node.mesh.view(), began);
+        let until = until.min(call.time_budget.deadline());
+
+        if why.may_change(call.wait) && until > Instant::now() {
+            tokio::select! {
+                biased;
+                () = cancelled(call.cancellation.as_ref()) => return Err(NoCandidates::Cancelled),
+                () = sleep_until(until) => {}
+                () = local_node.live.changed_since(revision) => {
+                    call.refresh_local();
+                    return Ok(());
+                }
+            }
+        }
+        Err(why.with_wait_details(began.elapsed(), &[]))
+    }
+
     /// Searches again after each change of the cluster or of the local services, until there is a
     /// candidate or the wait is over.
     pub(crate) async fn wait_for(
@@ -161,10 +184,10 @@ impl Candidates {
         let token = call.cancellation.clone();
         let mut cancelled = pin!(cancelled(token.as_ref()));
 
-        // Most calls take the first provider that appears. A pick closure may run only once, so it
-        // should see all providers, and first waits a limited time for this node's own join.
+        // Most calls take the first provider that appears. A pick closure should see all
+        // providers, so it first waits a limited time for this node's own join.
         let accepts_partial_view_at = began + SETTLE_TIMEOUT;
-        let has_picker = matches!(call.targets, TargetFilter::PickPending(_));
+        let has_picker = matches!(call.choice, Choice::Pending);
         let mut accepts_partial_view = !has_picker
             || local_node.live.has_synced(&local_node.mesh)
             || call.wait == ProviderWaitLimit::NoWait;
@@ -173,6 +196,7 @@ impl Candidates {
             // Marked before the search, so that no change during the search is missed.
             view_changes.mark_unchanged();
             service_changes.mark_unchanged();
+            let revision = local_node.live.revision();
             let joined = joining.borrow_and_update().joined;
             let view = local_node.mesh.view();
             let is_synced = local_node.mesh.is_synced(&view);
@@ -216,6 +240,7 @@ impl Candidates {
                 _ = view_changes.changed() => {}
                 Ok(()) = service_changes.changed() => {}
                 _ = joining.changed() => {}
+                () = local_node.live.changed_since(revision), if call.is_narrowed() => {}
                 () = sleep_until(until.min(call.time_budget.deadline())) => match no_candidates {
                     Some(no_candidates) => {
                         return Self::fallback(local_node, call, &view).ok_or_else(|| {

@@ -30,7 +30,7 @@ impl<M: Method, Targets> Call<'_, M, Targets> {
     /// and never waits, whereas the call itself would wait while this node is still joining.
     ///
     /// The report uses the selector of the call, or else of the client, the method or the service.
-    /// A closure given to [`pick`](Call::pick) is not run, because it can run only once, so all
+    /// A [`filter`](Call::filter) applies. The closure of [`pick`](Call::pick) is not run, so all
     /// nodes that it would receive count as eligible.
     pub fn why(&self) -> CandidateReport {
         self.spec.why()
@@ -149,12 +149,14 @@ fn with_absent_members(query: ProviderQuery<'_>, topology: Option<&Topology>) ->
     let ProviderQuery { local_node, call } = query;
     let view = local_node.mesh.view();
     let report = query.report(&view);
-    if !matches!(call.targets, TargetFilter::AnyNode | TargetFilter::Selector(_)) {
+    if !matches!(call.targets, TargetFilter::AnyNode | TargetFilter::Selector(_))
+        || call.has_picker()
+    {
         return report;
     }
-    let selector = call.targets.selector().cloned().unwrap_or_else(Selector::any);
+    let selector = call.targets.selector().map_or_else(Selector::any, Selector::without_labels);
     let service = call.method.names().0;
-    let roster = local_node.roster(service, &query.find(&view).nodes, &selector, topology);
+    let roster = local_node.roster(service, &query.providers(&view), &selector, topology);
     roster.members.iter().fold(report, |report, member| match member.state {
         MemberState::Lost | MemberState::Absent => {
             report.node(&member.name, member.state.description())

@@ -55,6 +55,7 @@ where
         let Call { mut spec, args, input, .. } = call();
         spec.spawns_local = batch > 1;
         spec.target = CallTarget::Node(node.id);
+        spec.picker = None;
         // The rolling call waits for a node by its name, which may return with another id.
         spec.options = spec.options.no_wait();
 

@@ -13,7 +13,8 @@ const STICKY: &str = "sticky";
 const STICKY_BOUNDED: &str = "sticky_bounded";
 
 const REPLICAS_ERROR: &str = "`among` and `failover_if` are not supported; select nodes with `on`";
-const TARGET_ERROR: &str = "`to`, `pick` and `version` are not supported; select nodes with `on`";
+const TARGET_ERROR: &str =
+    "`to`, `filter`, `pick` and `version` are not supported; select nodes with `on`";
 
 #[derive(Clone, Default, Deserialize, PartialEq, Serialize)]
 #[serde(default)]
@@ -46,6 +47,7 @@ impl StoredRouting {
                 share_key,
                 policy,
                 failover_if,
+                filter,
                 version,
                 // `spec.target` holds this.
                 target: _,
@@ -68,7 +70,7 @@ impl StoredRouting {
             if failover_if.is_some() {
                 return Err(REPLICAS_ERROR);
             }
-            if version.is_some() {
+            if version.is_some() || filter.is_some() {
                 return Err(TARGET_ERROR);
             }
             if score.is_some() {
@@ -84,7 +86,7 @@ impl StoredRouting {
             };
         }
 
-        if !matches!(spec.target, CallTarget::Unset) {
+        if !matches!(spec.target, CallTarget::Unset) || spec.picker.is_some() {
             return Err(TARGET_ERROR);
         }
         Ok(stored)

@@ -118,6 +118,9 @@ pub enum Outcome {
     TooManyStreams,
     /// The service is not accepting calls: it is paused or drained, or its node is shutting down.
     Draining,
+    /// The handler [declined](crate::guide::routing#declining-a-call) the call. Holds the message of
+    /// its error.
+    HandlerDeclined(Box<str>),
     /// The node does not serve the method (any more).
     NotServed,
     /// The node serves a different signature of the method.
@@ -175,6 +178,7 @@ impl fmt::Display for Outcome {
             Self::Overloaded => f.write_str("overloaded"),
             Self::TooManyStreams => write!(f, "limit of {STREAMING_CALLS} open streams reached"),
             Self::Draining => f.write_str("is not accepting calls"),
+            Self::HandlerDeclined(why) => write!(f, "declined the call: {}", Safe(why)),
             Self::NotServed => f.write_str("does not serve the method"),
             Self::Incompatible => f.write_str("serves a different signature of the method"),
             Self::Denied(None) => f.write_str("denied"),

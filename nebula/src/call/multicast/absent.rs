@@ -60,7 +60,7 @@ impl Targets {
         }
 
         // A target stands for only one run of its node.
-        let mut reached = BTreeSet::from_iter(providers);
+        let mut reached = BTreeSet::from_iter(providers.iter().chain(&self.excluded).copied());
         let unreached = holders.iter().filter(|id| !reached.remove(id));
         let mut absent = Vec::from_iter(unreached.filter_map(|id| holder(local_node, call, *id)));
         absent.retain(|holder| !required.iter().any(|name| *name == *holder.name));
@@ -68,7 +68,7 @@ impl Targets {
         let names = absent.iter().map(|holder| holder.name.to_string());
         self.coverage.set_missing(names.chain(required.iter().cloned()).collect());
         let total = self.coverage.total - excused + absent.len();
-        self.coverage.total = total.max(roster.nodes.replicas);
+        self.coverage.total = total.max(roster.nodes.replicas.saturating_sub(self.excluded.len()));
         self.absent_holders = Some(absent);
     }
 
@@ -103,7 +103,10 @@ fn holder(local_node: &CallingNode, call: &OutgoingCall, id: NodeId) -> Option<N
         return Some(NodeRef { id, name: qualified_name(UNNAMED, id).into() });
     };
 
-    let is_selected = call.targets.selector().is_none_or(|selector| selector.matches(&name, &tags));
+    let is_selected = call
+        .targets
+        .selector()
+        .is_none_or(|selector| selector.without_labels().matches(&name, &tags));
     is_selected.then(|| NodeRef { id, name: Arc::from(name) })
 }
 

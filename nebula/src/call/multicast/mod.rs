@@ -18,6 +18,7 @@ pub(crate) mod builder;
 mod convert;
 mod hedging;
 mod in_flight;
+mod narrowed;
 pub(crate) mod prepared;
 pub(crate) mod quorum;
 mod record;

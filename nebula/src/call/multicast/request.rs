@@ -222,7 +222,8 @@ fn start(
     }
 
     // An unresponsive node remains a target, so the call does not fail over.
-    let options = AttemptOptions { began, route, has_alternative: false, task: None };
+    let options =
+        AttemptOptions { began, route, has_alternative: false, workload: None, task: None };
     RunningAttempt::start(call, node, &mut args, options)
         .map_err(|reason| CallError::Protocol(call.unsent_attempt(reason).into()))
 }

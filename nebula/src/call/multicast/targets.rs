@@ -11,11 +11,13 @@
 //! - this node's own join;
 //! - the departures of members and the providers' topologies, if this node has not fetched them
 //!   before;
+//! - the labels of a new provider;
 //! - more providers, if a quorum has `wait_for_provider`.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use macula::identity::NodeId;
 use tokio::time::{Instant, sleep_until};
 
 use super::absent::not_up;
@@ -59,6 +61,10 @@ pub(crate) struct Targets {
     pub(super) replicas: Option<Arc<ReplicaSet>>,
     /// Set if the targets are members of this cluster, and the call has a selector or no filter.
     pub(super) roster: Option<Arc<CallRoster>>,
+    /// The providers that the call's labels or its filter exclude.
+    pub(super) excluded: Vec<NodeId>,
+    /// Whether those leave a provider undecided.
+    pub(super) has_undecided: bool,
     /// Set once the holders of the service's lease are known: those that are no targets.
     pub(super) absent_holders: Option<Vec<NodeRef>>,
     /// Why this node knows too little to compute a majority, if it does.
@@ -97,8 +103,7 @@ impl Targets {
     #[inline]
     pub(super) fn known(call: &OutgoingCall, kind: FanoutKind) -> Option<Self> {
         let local_node = call.local_node.as_deref().filter(|_| !call.via.is_exclusive())?;
-        let has_picker = matches!(call.targets, TargetFilter::PickPending(_));
-        if has_picker || !local_node.live.has_synced(&local_node.mesh) {
+        if call.has_picker() || !local_node.live.has_synced(&local_node.mesh) {
             return None;
         }
 
@@ -112,7 +117,7 @@ impl Targets {
     pub(crate) async fn find(
         call: &mut OutgoingCall,
         kind: FanoutKind,
-        pick: Option<NodePicker<'_>>,
+        mut pick: Option<NodePicker<'_>>,
         search: Search,
     ) -> Self {
         let Some(local_node) = &call.local_node.clone() else {
@@ -129,6 +134,7 @@ impl Targets {
             };
         }
 
+        let began = Instant::now();
         loop {
             let revision = local_node.live.revision();
             let was_synced = local_node.live.has_synced(&local_node.mesh);
@@ -155,11 +161,17 @@ impl Targets {
             let Some(until) = until.filter(|until| *until > Instant::now()) else {
                 // Nothing is worth waiting for, so only the `pick` closure can still change the
                 // targets.
-                let Some(pick) = pick else { return targets };
-                return match candidates.pick_targets(local_node, call, pick) {
-                    Ok(picked) => Self::exactly(picked.nodes),
-                    Err(no_candidates) => Self::none(local_node, call, kind, no_candidates),
+                let Some(pick) = &mut pick else { return targets };
+                let why = match candidates.pick_targets(local_node, call, pick) {
+                    Ok(picked) => return Self::exactly(picked.nodes),
+                    Err(why) if search == Search::Now => why,
+                    Err(why) => {
+                        let wait = Candidates::wait_to_pick(local_node, call, began, revision, why);
+                        let Err(why) = Box::pin(wait).await else { continue };
+                        why
+                    }
                 };
+                return Self::none(local_node, call, kind, why);
             };
 
             if let Err(no_candidates) =
@@ -193,15 +205,25 @@ impl Targets {
         kind: FanoutKind,
         found: &Arc<[NodeRef]>,
     ) -> Self {
-        let selector = match &call.targets {
-            TargetFilter::AnyNode => None,
-            TargetFilter::Selector(selector) => Some(selector),
-            TargetFilter::Among(replicas) => return Self::members(replicas, found),
-            TargetFilter::Node(_) | TargetFilter::PickPending(_) | TargetFilter::Picked(_) => {
-                return Self::exactly(Arc::clone(found));
+        match &call.targets {
+            _ if call.has_picker() => Self::exactly(Arc::clone(found)),
+            TargetFilter::Node(_) => Self::exactly(Arc::clone(found)),
+            _ if call.is_narrowed() => {
+                Self::narrowed(ProviderQuery { local_node, call }, kind, found)
             }
-        };
+            TargetFilter::Among(replicas) => Self::members(replicas, found),
+            _ => Self::with_roster(local_node, call, kind, found),
+        }
+    }
 
+    /// The targets of a call to the members of a roster, of which these providers are up.
+    pub(super) fn with_roster(
+        local_node: &CallingNode,
+        call: &OutgoingCall,
+        kind: FanoutKind,
+        found: &Arc<[NodeRef]>,
+    ) -> Self {
+        let selector = call.targets.selector();
         let roster = CallRoster::get(local_node, call, selector, found);
         if let (FanoutKind::Quorum(threshold), Some(history)) = (kind, &call.history) {
             *history.last_quorum.lock() = Some(QuorumUse {
@@ -228,7 +250,7 @@ impl Targets {
     }
 
     /// One target per member. `found` has the eligible members, in the same order.
-    fn members(replicas: &Arc<ReplicaSet>, found: &[NodeRef]) -> Self {
+    pub(super) fn members(replicas: &Arc<ReplicaSet>, found: &[NodeRef]) -> Self {
         let mut found = found.iter().peekable();
         let mut missing = Vec::new();
         let nodes = replicas.names.iter().map(|name| {
@@ -340,8 +362,10 @@ impl Targets {
         let is_joining = !local_node.live.has_synced(&local_node.mesh);
         let join_deadline = is_joining
             .then(|| local_node.live.joined_at().unwrap_or(call.started) + self.join_timeout());
-        // The later of the two times. `None` is less than any `Some`, so either one is enough.
-        let until = roster.and_then(CallRoster::settles_at).max(join_deadline)?;
+        // The latest of these times. `None` is less than any `Some`, so any one is enough.
+        let labels_deadline = self.has_undecided.then(|| call.started + JOIN_TIMEOUT);
+        let until =
+            roster.and_then(CallRoster::settles_at).max(join_deadline).max(labels_deadline)?;
         Some(until.min(half_time()))
     }
 

@@ -23,7 +23,7 @@ use super::targets::{Search, Targets};
 use super::{AttemptReply, FanoutCall, ReplyClassifier, split_headers};
 use crate::call::error::CallError;
 use crate::call::error::attempt::{Executed, Outcome};
-use crate::call::plan::outgoing::{OutgoingCall, TargetFilter};
+use crate::call::plan::outgoing::{Choice, OutgoingCall};
 use crate::call::quorum::fanout::FanoutKind;
 use crate::call::reply::fanout_error::{without_values, write_outcome};
 use crate::call::reply::{Entry, NodeRef, Replies, ReplyHeadersByNode};
@@ -98,9 +98,14 @@ impl FanoutCall {
     /// The call with which to find the targets again, unless they are fixed.
     fn search(&self) -> Option<OutgoingCall> {
         let request = self.in_flight.requests.shared()?;
-        let is_fixed =
-            matches!(request.call.targets, TargetFilter::PickPending(_) | TargetFilter::Picked(_));
-        (!is_fixed).then(|| request.renewed_call(request.timeout()))
+        let mut call = request.renewed_call(request.timeout());
+        if call.has_picker() {
+            return None;
+        }
+        if call.is_narrowed() {
+            call.choice = Choice::Kept(self.targets.nodes.iter().map(|node| node.id).collect());
+        }
+        Some(call)
     }
 }
 

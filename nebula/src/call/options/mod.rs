@@ -3,6 +3,7 @@
 //! The submodules hold the values that need code of their own, such as [`headers`] and a
 //! [`picker`]. The call's [`plan`](super::plan) merges the options.
 
+pub(crate) mod filter;
 pub(crate) mod headers;
 pub(crate) mod not_a_future;
 pub(crate) mod picker;
@@ -18,11 +19,12 @@ use crate::call::options::target::{FixedTarget, ToNode};
 use macula::rpc::admission::Priority;
 use macula::rpc::{Field, Headers, MAX_EXTENSIONS};
 
+use crate::call::options::filter::NodeFilter;
 use crate::call::options::headers::CallHeaders;
 use crate::call::options::replicas::FailoverPredicate;
 use crate::call::reply::ReplyMetadataSlot;
 use crate::cluster::routing::{Routing, Score, Share};
-use crate::cluster::{IntoSelector, Selector, VersionRequirement};
+use crate::cluster::{IntoSelector, NodeInfo, Selector, VersionRequirement};
 use crate::contract::info::limits::TIMEOUT_MAX;
 use crate::contract::info::policy::Policy;
 use crate::contract::info::sticky_key::StickyKey;
@@ -51,6 +53,7 @@ pub(crate) struct RareOptions {
     pub(crate) version: Option<VersionRequirement>,
     pub(crate) selector: Option<Selector>,
     pub(crate) target: FixedTarget,
+    pub(crate) filter: Option<NodeFilter>,
     pub(crate) policy: Option<Policy>,
     pub(crate) routing: Routing,
     pub(crate) share_key: Option<StickyKey>,
@@ -192,6 +195,15 @@ impl Options {
     pub fn on(mut self, selector: impl IntoSelector) -> Self {
         self.extra().selector = Some(selector.into_selector());
         self.extra().target = FixedTarget::default();
+        self
+    }
+
+    /// Restricts calls to the nodes that the closure accepts: see [`Call::filter`](crate::Call::filter).
+    /// Calls to actors ignore it.
+    pub fn filter(mut self, accepts: impl Fn(&NodeInfo) -> bool + Send + Sync + 'static) -> Self {
+        let filter = &mut self.extra().filter;
+        *filter =
+            filter.take().into_iter().chain([NodeFilter::new(accepts)]).reduce(NodeFilter::and);
         self
     }
 

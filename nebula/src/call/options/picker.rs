@@ -1,24 +1,18 @@
 //! The closures with which an application picks nodes.
 
-// The closure of `pick` is `FnOnce`, so it cannot be called again on failover, nor be asked about
-// the healthy nodes first. `pick_with_failover` takes an `FnMut` for that. `pick` does not hide
-// ejected nodes, because the closure may need that very node.
-
 use macula::identity::NodeId;
 
-use crate::cluster::{NodeInfo, Nodes, Selector};
+use crate::cluster::{NodeInfo, Nodes};
 
-/// A closure that picks nodes.
+/// A closure that picks nodes. It runs again as long as it picks none and the call waits.
 pub(crate) enum NodePicker<'a> {
-    Once(Box<dyn FnOnce(Nodes) -> Vec<NodeInfo> + Send + 'a>),
-    Repeated(Box<RepeatedPick>),
+    Many(Box<dyn FnMut(Nodes) -> Vec<NodeInfo> + Send + 'a>),
+    One(Box<RepeatedPick>),
 }
 
 /// A closure that picks one node, and picks again on failover.
 pub(crate) struct RepeatedPick {
     pub(crate) choose: Box<dyn FnMut(Nodes) -> Option<NodeInfo> + Send>,
-    /// The selector of the first pick, which applies to the later ones too.
-    pub(crate) selector: Option<Selector>,
     /// The nodes that the closure has picked in this round.
     pub(crate) tried: Vec<NodeId>,
     /// Those of them that have got no attempt, because they did not answer a ping.
@@ -29,15 +23,26 @@ pub(crate) struct RepeatedPick {
     pub(crate) has_missing: bool,
 }
 
-impl RepeatedPick {
-    pub(crate) fn new(choose: impl FnMut(Nodes) -> Option<NodeInfo> + Send + 'static) -> Box<Self> {
-        Box::new(Self {
+impl NodePicker<'_> {
+    pub(crate) fn one(choose: impl FnMut(Nodes) -> Option<NodeInfo> + Send + 'static) -> Self {
+        Self::One(Box::new(RepeatedPick {
             choose: Box::new(choose),
-            selector: None,
             tried: Vec::new(),
             unused: Vec::new(),
             has_untried: false,
             has_missing: false,
-        })
+        }))
+    }
+
+    pub(crate) fn choose(&mut self, nodes: Nodes) -> Vec<NodeInfo> {
+        match self {
+            Self::Many(choose) => choose(nodes),
+            Self::One(pick) => Vec::from_iter((pick.choose)(nodes)),
+        }
+    }
+
+    /// The closure, if it also runs on failover.
+    pub(crate) fn into_repeated(self) -> Option<Box<RepeatedPick>> {
+        if let Self::One(pick) = self { Some(pick) } else { None }
     }
 }

@@ -37,6 +37,7 @@ fn outcome_label(outcome: &Outcome) -> &'static str {
         Outcome::Unreachable(_) => "unreachable",
         Outcome::Overloaded | Outcome::TooManyStreams => "overloaded",
         Outcome::Draining => "draining",
+        Outcome::HandlerDeclined(_) => "declined",
         Outcome::NotServed => "not_served",
         Outcome::Incompatible | Outcome::UnreadableReply(_) => "incompatible",
         Outcome::Denied(_) => "denied",

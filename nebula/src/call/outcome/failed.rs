@@ -187,7 +187,9 @@ fn classify(failure: Failure, context: &FailureContext) -> (Outcome, MakeCallErr
         Rpc(RpcError::UnknownMethod) => (Outcome::NotServed, unavailable("no longer serves it")),
         Rpc(RpcError::Draining) => (Outcome::Draining, unavailable("is not accepting calls")),
         Refused { refusal: ref refusal @ Refusal::Unavailable(ref reason), executed: false } => {
-            (Outcome::Draining, no_provider(&context.node, reason, refusal.activation_cause()))
+            let declined = refusal.decline_reason().map(|why| Outcome::HandlerDeclined(why.into()));
+            let error = no_provider(&context.node, reason, refusal.activation_cause());
+            (declined.unwrap_or(Outcome::Draining), error)
         }
         Refused { refusal: Refusal::Denied(status), executed: false } => {
             (Outcome::Denied(Some(status)), from_log(Denied))

@@ -31,6 +31,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::call::error::candidate_report::CandidateReport;
 use crate::call::method::{CalledMethod, StoredSignature};
+use crate::call::options::filter::NodeFilter;
 use crate::call::options::replicas::FailoverPredicate;
 use crate::call::plan::calling_node::CallingNode;
 use crate::call::plan::history::MethodHistory;
@@ -66,6 +67,9 @@ pub(crate) struct CallPlan {
     pub(crate) uses_replica_order: bool,
     /// The preference, share and score, if the call has any.
     pub(crate) routing: Option<Arc<CallRouting>>,
+    pub(crate) filter: Option<NodeFilter>,
+    /// See [`CallSpec::may_decline`].
+    pub(crate) may_decline: bool,
     /// The version that the service must have.
     pub(crate) version: Option<VersionRequirement>,
     /// Checks the selector, and defines a majority.
@@ -180,7 +184,14 @@ impl CallPlan {
         let mut via = local_node.map(|node| Via::new(node, method)).unwrap_or_default();
         let needs_members = policy.is_pinned() || !is_unicast;
         let names_cluster = needs_members && via.has_fallback() && method.names().0.contains('@');
-        if (needs_members && !names_cluster) || has_replicas || merged.is_local_cluster_only {
+        // A closure sees only the nodes of this cluster.
+        let filter = spec.filter();
+        let has_closure = filter.is_some() || spec.picker.is_some();
+        if (needs_members && !names_cluster)
+            || has_replicas
+            || has_closure
+            || merged.is_local_cluster_only
+        {
             via.disable_fallback();
         }
         if !is_unicast && !names_node && via.has_fallback() {
@@ -214,6 +225,8 @@ impl CallPlan {
             policy,
             uses_replica_order: has_replicas && options.policy_option().is_none(),
             routing: CallRouting::new(spec),
+            filter,
+            may_decline: spec.may_decline,
             version: merged.version.cloned(),
             topology,
             via,
@@ -243,6 +256,8 @@ impl CallPlan {
             policy: Policy::LeastLoaded,
             uses_replica_order: false,
             routing: None,
+            filter: None,
+            may_decline: false,
             version: None,
             topology: None,
             via: Via::default(),

@@ -42,7 +42,13 @@ impl NoCandidates {
     /// Returns the call's final error. `log` holds the earlier attempts.
     pub(crate) fn into_call_error(self, call: &OutgoingCall, mut log: AttemptLog) -> CallError {
         let is_rejection = |attempt: &Attempt| {
-            matches!(attempt.outcome, Outcome::Draining | Outcome::NotServed | Outcome::Overloaded)
+            matches!(
+                attempt.outcome,
+                Outcome::Draining
+                    | Outcome::HandlerDeclined(_)
+                    | Outcome::NotServed
+                    | Outcome::Overloaded
+            )
         };
         match self {
             Self::Cancelled => CallError::Cancelled(log),

@@ -39,8 +39,8 @@ pub(crate) struct OutgoingCall {
     pub(crate) time_budget: DeadlineBudget,
     /// The headers and fields that are sent with the arguments.
     pub(crate) headers: Headers,
-    /// The eligible nodes, which a `pick` closure narrows.
     pub(crate) targets: TargetFilter,
+    pub(crate) choice: Choice,
     /// The signature key that a provider must serve. With `None`, each node is called with the
     /// signature key that it announces.
     pub(crate) key: Option<[u8; 8]>,
@@ -81,10 +81,19 @@ pub(crate) enum TargetFilter {
     Selector(Selector),
     Node(NodeId),
     Among(Arc<ReplicaSet>),
-    /// The nodes that a closure will pick from the providers that match the selector, if any.
-    PickPending(Option<Selector>),
-    /// The nodes that a closure picked, and no others.
-    Picked(Vec<NodeId>),
+}
+
+/// What a call has chosen among its targets.
+#[derive(Clone, Debug)]
+pub(crate) enum Choice {
+    None,
+    /// A `pick` closure has yet to run.
+    Pending,
+    /// The nodes that the closure has picked, and no others.
+    Picked(Arc<[NodeId]>),
+    /// The earlier targets of a multicast call. They stay targets, because the call itself may have
+    /// changed the labels or metrics for which they were chosen.
+    Kept(Arc<[NodeId]>),
 }
 
 impl TargetFilter {
@@ -93,7 +102,6 @@ impl TargetFilter {
         match &spec.target {
             CallTarget::Node(id) => Self::Node(*id),
             CallTarget::Among(replicas) => Self::Among(Arc::clone(replicas)),
-            CallTarget::Pick(_) => Self::PickPending(spec.selector().cloned()),
             CallTarget::Unset => spec.selector().cloned().map_or(Self::AnyNode, Self::Selector),
         }
     }
@@ -102,7 +110,7 @@ impl TargetFilter {
     #[inline]
     pub(crate) fn selector(&self) -> Option<&Selector> {
         match self {
-            Self::Selector(selector) | Self::PickPending(Some(selector)) => Some(selector),
+            Self::Selector(selector) => Some(selector),
             _ => None,
         }
     }
@@ -121,6 +129,7 @@ impl OutgoingCall {
         let stored_key = spec.method.stored_signature().map(StoredSignature::key);
         Self {
             targets: TargetFilter::new(spec),
+            choice: if spec.picker.is_some() { Choice::Pending } else { Choice::None },
             key: stored_key.or_else(|| spec.method.info().map(MethodInfo::key)),
             idempotent: spec.method.is_idempotent(),
             spawns_local: spec.spawns_local,
@@ -138,6 +147,7 @@ impl OutgoingCall {
             time_budget,
             headers,
             targets: TargetFilter::AnyNode,
+            choice: Choice::None,
             key: None,
             idempotent: false,
             local: None,
@@ -159,6 +169,26 @@ impl OutgoingCall {
         self.cast = Some(CastStep::Send);
         self.started = now;
         self.time_budget = DeadlineBudget::fixed(now + TIMEOUT_MAX);
+    }
+
+    pub(crate) fn has_picker(&self) -> bool {
+        matches!(self.choice, Choice::Pending | Choice::Picked(_))
+    }
+
+    /// Whether labels or a filter narrow the providers, so that the eligible nodes can change
+    /// although the view does not.
+    #[inline]
+    pub(crate) fn is_narrowed(&self) -> bool {
+        self.filter.is_some() || self.targets.selector().is_some_and(macula_selector::has_labels)
+    }
+
+    /// The nodes that the call targets by their id.
+    pub(crate) fn node_ids(&self) -> &[NodeId] {
+        match (&self.choice, &self.targets) {
+            (Choice::Picked(ids), _) => ids,
+            (_, TargetFilter::Node(id)) => std::slice::from_ref(id),
+            _ => &[],
+        }
     }
 
     /// Looks the local service up again, because it may have started or stopped during a wait.

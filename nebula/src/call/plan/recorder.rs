@@ -176,7 +176,9 @@ impl FailureCause {
             (Outcome::Overloaded | Outcome::TooManyStreams, _)
             | (Outcome::TimedOut, Phase::Queue) => Self::Overloaded,
             (Outcome::TimedOut | Outcome::Overran | Outcome::Idle, _) => Self::Timeout,
-            (Outcome::Draining | Outcome::NotServed, _) => Self::NoProvider,
+            (Outcome::Draining | Outcome::HandlerDeclined(_) | Outcome::NotServed, _) => {
+                Self::NoProvider
+            }
             (Outcome::Panicked, _) => Self::Panicked,
             (
                 Outcome::Incompatible

@@ -21,7 +21,8 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::call::method::CalledMethod;
 use crate::call::plan::calling_node::CallingNode;
-use crate::call::plan::outgoing::{OutgoingCall, TargetFilter};
+use crate::call::plan::outgoing::{Choice, OutgoingCall, TargetFilter};
+use crate::call::plan::proxy::ProviderQuery;
 use crate::call::quorum::fanout::QuorumRule;
 use crate::call::reply::NodeRef;
 use crate::call::reply::topology_mismatch::TopologyMismatch;
@@ -88,6 +89,10 @@ impl CallRoster {
         selector: Option<&Selector>,
         providers: &Arc<[NodeRef]>,
     ) -> Arc<Self> {
+        // Labels change no roster, so the calls for all of their values share one.
+        let selector = selector.map(Selector::without_labels);
+        let selector = selector.as_ref();
+
         let revision = local_node.live.revision();
         let version = (revision, call.topology.as_ref().map(|ours| ours.hash));
         let cache = call.history.as_ref().map(|history| &history.rosters.0);
@@ -122,12 +127,15 @@ impl CallRoster {
         call: &OutgoingCall,
         candidates: &Arc<[NodeRef]>,
     ) -> Option<Arc<Self>> {
-        let applies = matches!(
-            call.targets,
-            TargetFilter::AnyNode | TargetFilter::Selector(_) | TargetFilter::PickPending(_)
-        ) && !call.via.is_exclusive()
+        let applies = matches!(call.targets, TargetFilter::AnyNode | TargetFilter::Selector(_))
+            && !matches!(call.choice, Choice::Picked(_))
+            && !call.via.is_exclusive()
             && call.method.is_global();
-        applies.then(|| Self::get(local_node, call, call.targets.selector(), candidates))
+        applies.then(|| {
+            let query = ProviderQuery { local_node, call };
+            let all = call.is_narrowed().then(|| query.providers(&local_node.mesh.view()));
+            Self::get(local_node, call, call.targets.selector(), all.as_ref().unwrap_or(candidates))
+        })
     }
 
     /// Returns the roster of a service with these providers, and starts to fetch what it lacks.
@@ -145,7 +153,7 @@ impl CallRoster {
             local_node,
             service,
             no_method,
-            Some(selector),
+            Some(&selector.without_labels()),
             ours.as_deref(),
             providers,
             revision,
@@ -241,6 +249,7 @@ pub(crate) async fn settled_roster(
     service: &str,
     selector: &Selector,
 ) -> CallRoster {
+    let selector = &selector.without_labels();
     let limit = Instant::now() + FETCH_TIMEOUT;
     loop {
         let revision = local_node.live.revision();

@@ -9,6 +9,7 @@ use tokio::time::Instant;
 
 use crate::call::error::CallError;
 use crate::call::method::CalledMethod;
+use crate::call::options::filter::NodeFilter;
 use crate::call::options::picker::NodePicker;
 use crate::call::options::replicas::{FailoverPredicate, ReplicaSet};
 use crate::call::options::target::{FixedTarget, Target};
@@ -43,7 +44,11 @@ pub(crate) struct CallSpec<'a> {
     pub(crate) client_state: &'a ClientState,
     pub(crate) method: CalledMethod,
     pub(crate) options: Options,
-    pub(crate) target: CallTarget<'a>,
+    pub(crate) target: CallTarget,
+    /// The closure that picks among the targets, until the call takes it. Boxed, because few have one.
+    pub(crate) picker: Option<Box<NodePicker<'a>>>,
+    /// Whether the handler may decline the call, after which another node needs the arguments.
+    pub(crate) may_decline: bool,
     pub(crate) hedge: bool,
     /// Whether the caller reads a stream, even if it does not know the method.
     pub(crate) wants_stream: bool,
@@ -91,6 +96,8 @@ impl<'a> CallSpec<'a> {
         Self {
             client_state,
             target,
+            picker: None,
+            may_decline: false,
             method,
             options: Options::default(),
             hedge: false,
@@ -127,6 +134,13 @@ impl<'a> CallSpec<'a> {
         self.options.selector().or(self.defaults().selector.as_ref())
     }
 
+    /// Returns the filters of the call and of its client. An actor's node is no choice.
+    #[inline]
+    pub(crate) fn filter(&self) -> Option<NodeFilter> {
+        let filters = self.rare_options().filter_map(|rare| rare.filter.clone());
+        filters.reduce(NodeFilter::and).filter(|_| !self.policy().is_pinned())
+    }
+
     /// Returns the node that makes the call, if there is one.
     pub(crate) fn node(&self) -> Option<Arc<CallingNode>> {
         self.client_state.backend.node().cloned()
@@ -161,8 +175,7 @@ impl<'a> CallSpec<'a> {
 
     /// Takes the closure that picks the nodes.
     pub(crate) fn take_pick(&mut self) -> Option<NodePicker<'a>> {
-        let CallTarget::Pick(pick) = &mut self.target else { return None };
-        pick.take()
+        self.picker.take().map(|picker| *picker)
     }
 }
 
@@ -191,6 +204,7 @@ impl<'a> MergedOptions<'a> {
             // `CallSpec` merges these with the attributes.
             selector: _,
             target: _,
+            filter: _,
             policy: _,
             stragglers: _,
             // `CallRouting` merges these with the node's rules.
@@ -217,18 +231,16 @@ impl<'a> MergedOptions<'a> {
 }
 
 /// The target that the call itself sets.
-pub(crate) enum CallTarget<'a> {
+pub(crate) enum CallTarget {
     /// No target is set: the selector of the options applies, or else any provider may be called.
     Unset,
     /// Exactly this node.
     Node(NodeId),
     Among(Arc<ReplicaSet>),
-    /// The nodes that the closure picks from those that serve the method.
-    Pick(Option<NodePicker<'a>>),
 }
 
 impl FixedTarget {
-    pub(crate) fn to_call_target<'a>(&self) -> CallTarget<'a> {
+    pub(crate) fn to_call_target(&self) -> CallTarget {
         match &self.0 {
             Target::Unset => CallTarget::Unset,
             Target::Node(id) => CallTarget::Node(*id),
@@ -237,13 +249,12 @@ impl FixedTarget {
     }
 }
 
-impl fmt::Debug for CallTarget<'_> {
+impl fmt::Debug for CallTarget {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Unset => f.write_str("Unset"),
             Self::Node(id) => f.debug_tuple("Node").field(id).finish(),
             Self::Among(replicas) => f.debug_tuple("Among").field(&replicas.names).finish(),
-            Self::Pick(_) => f.write_str("Pick"),
         }
     }
 }

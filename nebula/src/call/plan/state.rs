@@ -192,7 +192,7 @@ impl MethodDefaults {
 
         let policy = policy.unwrap_or_default();
         let is_restricted = selector.is_some()
-            || rare.is_some_and(|rare| rare.version.is_some())
+            || rare.is_some_and(|rare| rare.version.is_some() || rare.filter.is_some())
             || options.routing().is_some();
         let fallback_timeout = service.map_or(TIMEOUT_DEFAULT, ServiceInfo::fallback_timeout);
         let history = node.zip(method).map(|(node, method)| node.histories.get(method));

@@ -1,7 +1,7 @@
 //! Caches the providers of each method, and those among them that a selector or an id chooses.
 //!
-//! Guarantee: a list is used only while no record of its providers has changed. Until then, the
-//! cost of a lookup does not grow with their number.
+//! Guarantee: a list is used only while no record of its providers has changed, and a selection by
+//! labels only while no label has. Until then, the cost of a lookup does not grow with their number.
 //!
 //! An entry keeps the `Arc` of the view's provider list from which it was built, and is valid while
 //! the current view has the same `Arc`.
@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
-use macula::directory::{Provider, View};
+use macula::directory::{NodeRecord, Provider, View};
 use macula::identity::NodeId;
 use nebula_util::collect::CollectMap as _;
 use nebula_util::sync::Mutex;
@@ -45,7 +45,14 @@ pub(crate) struct ProviderList {
     /// Sorted by name, like their subsets.
     pub(crate) nodes: Arc<[NodeRef]>,
     by_id: OnceLock<BTreeMap<NodeId, Arc<[NodeRef]>>>,
-    by_selector: Mutex<HashMap<Selector, Arc<[NodeRef]>>>,
+    by_selector: Mutex<HashMap<Selector, Selection>>,
+}
+
+#[derive(Debug)]
+struct Selection {
+    nodes: Arc<[NodeRef]>,
+    /// The revision of the labels, if the selector has any.
+    revision: Option<u64>,
 }
 
 impl ProviderCache {
@@ -98,11 +105,18 @@ impl ProviderList {
         self.by_id.get_or_init(index).get(id).cloned().unwrap_or_default()
     }
 
-    /// The providers that match the selector.
-    pub(crate) fn matching(&self, selector: &Selector, view: &View) -> Arc<[NodeRef]> {
+    /// The providers that match the selector. `revision` must have been read before `matches` runs.
+    pub(crate) fn matching(
+        &self,
+        selector: &Selector,
+        revision: Option<u64>,
+        view: &View,
+        matches: impl Fn(&NodeRecord) -> bool,
+    ) -> Arc<[NodeRef]> {
         let mut by_selector = self.by_selector.lock();
-        if let Some(nodes) = by_selector.get(selector) {
-            return Arc::clone(nodes);
+        if let Some(cached) = by_selector.get(selector).filter(|cached| cached.revision == revision)
+        {
+            return Arc::clone(&cached.nodes);
         }
 
         if by_selector.len() >= MAX_SELECTORS {
@@ -110,17 +124,17 @@ impl ProviderList {
         }
         let matches = |node: &&NodeRef| {
             let record = view.node(&node.id).and_then(|node| node.record.as_deref());
-            record.is_some_and(|record| selector.matches(&record.name, &record.tags))
+            record.is_some_and(&matches)
         };
         let nodes = self.nodes.iter().filter(matches).cloned().collect();
-        by_selector.insert(selector.clone(), Arc::clone(&nodes));
+        by_selector.insert(selector.clone(), Selection { nodes: Arc::clone(&nodes), revision });
         nodes
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use macula::directory::{MethodRecord, NodeRecord, NodeStatus, NodeView, ServiceRecord};
+    use macula::directory::{MethodRecord, NodeStatus, NodeView, ServiceRecord};
 
     use super::*;
     use crate::cluster::tag;
@@ -187,11 +201,15 @@ mod tests {
             assert_eq!(*list.with_id(&node(2).id), [node(2)]);
             assert_eq!(*list.with_id(&node(3).id), []);
 
-            let first = list.matching(&tag("shard-1"), &view);
+            let matching = |selector: Selector| {
+                let matches = |record: &NodeRecord| selector.matches(&record.name, &record.tags);
+                list.matching(&selector, None, &view, matches)
+            };
+            let first = matching(tag("shard-1"));
             assert_eq!(*first, [node(1)]);
-            assert!(Arc::ptr_eq(&first, &list.matching(&tag("shard-1"), &view)));
+            assert!(Arc::ptr_eq(&first, &matching(tag("shard-1"))));
             for shard in 3..1000 {
-                assert_eq!(*list.matching(&tag(format!("shard-{shard}")), &view), []);
+                assert_eq!(*matching(tag(format!("shard-{shard}"))), []);
             }
             assert!(list.by_selector.lock().len() <= MAX_SELECTORS);
         };

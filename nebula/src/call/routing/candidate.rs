@@ -11,6 +11,7 @@ use tokio::time::Instant;
 
 use super::random::RoundRobinKey;
 use super::router::Router;
+use super::slow_nodes::Workload;
 use crate::contract::info::policy::Policy;
 
 /// The eligible nodes of one call, by index. The engine asks only for what it needs, so a call
@@ -23,8 +24,17 @@ pub(crate) trait Providers {
     fn id(&self, index: usize) -> NodeId;
     /// Everything that the driver knows about a node. The engine adds its health.
     fn describe(&self, index: usize) -> Candidate;
-    /// Whether the nodes may differ in share, preference or score, so that all must be compared.
+    /// Whether the nodes may differ in share or preference, so that all must be compared.
     fn has_rules(&self) -> bool;
+
+    fn has_score(&self) -> bool {
+        false
+    }
+
+    /// `None` if latencies must not choose the node.
+    fn workload(&self) -> Option<Workload> {
+        Some(Workload::default())
+    }
 
     /// Whether a proxy has listed the nodes, so that this node cannot ping them.
     fn is_proxied(&self) -> bool {
@@ -57,6 +67,8 @@ pub(crate) struct Candidate {
     /// The index among the [`Providers`].
     pub(crate) index: usize,
     pub(crate) node: NodeId,
+    /// The hash of the node's name. Set only for a sticky call.
+    pub(crate) name_hash: u64,
     pub(crate) is_local: bool,
     /// Whether the node is unresponsive, or its last dials have failed.
     pub(crate) is_unreachable: bool,
@@ -91,6 +103,7 @@ impl Candidate {
         Self {
             index,
             node,
+            name_hash: 0,
             is_local: false,
             is_unreachable: false,
             exceeds_share: false,

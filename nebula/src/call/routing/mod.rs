@@ -16,7 +16,7 @@
 //! | 2 | safety rules | it is a canary, and the call is outside its share | [`candidate`] |
 //! | 3 | health | it is deferred or, worse, ejected | [`health`] |
 //! | 4 | preference | it is outside the preferred zone, share or cluster | [`candidate`] |
-//! | 5 | balancing | the policy or the score says so | [`balance`], [`batching`] |
+//! | 5 | balancing | the policy, the score or its latency says so | [`balance`], [`batching`], [`slow_nodes`] |
 //!
 //! After a failed attempt, [`failover`] decides whether the call takes the next candidate, within
 //! the retry budget of its service. [`latency`] gives the delay before a hedged attempt.
@@ -35,5 +35,6 @@ pub(crate) mod race;
 pub(crate) mod random;
 pub(crate) mod route;
 pub(crate) mod router;
+pub(crate) mod slow_nodes;
 #[cfg(test)]
 mod tests;

@@ -18,6 +18,7 @@ use super::candidate::{Candidate, Providers};
 use super::failover::{FailoverMachine, RetryDecision, RetryInfo};
 use super::random::CallRandom;
 use super::router::Router;
+use super::slow_nodes::Workload;
 use crate::contract::info::policy::Policy;
 use crate::contract::info::sticky_key::StickyKey;
 
@@ -41,6 +42,8 @@ pub(crate) struct Route {
     rounds: u16,
     /// `None` until there is something to choose.
     random: Option<CallRandom>,
+    /// Set if latencies had a say in the order.
+    workload: Option<Workload>,
     pub(crate) failover: FailoverMachine,
 }
 
@@ -53,6 +56,7 @@ impl Route {
             taken: 0,
             rounds: 0,
             random: None,
+            workload: None,
             failover: FailoverMachine::new(is_idempotent),
         }
     }
@@ -81,6 +85,7 @@ impl Route {
         self.ranked.clear();
         self.count = providers.count();
         self.taken = 0;
+        self.workload = None;
         self.unranked_first = (self.count == 1).then_some(0);
         if self.count < 2 {
             return;
@@ -93,6 +98,7 @@ impl Route {
             && router.batcher.is_fast()
             && providers.local().is_none()
             && !providers.has_rules()
+            && !providers.has_score()
             && matches!(providers.policy(), Policy::LocalFirst | Policy::LeastLoaded);
         if may_batch
             && let Some((node, index)) = router.batcher.join(started)
@@ -107,6 +113,7 @@ impl Route {
 
         // The call has joined no batch, so it ranks the candidates and may open a new batch.
         self.rank_first(providers);
+        self.avoid_slow_nodes(providers, started);
         if let Some(first) = self.ranked.first().filter(|_| may_batch)
             && !router.has_failed(&first.node, started)
         {
@@ -139,6 +146,28 @@ impl Route {
             }
             _ => self.rank(providers, 0..self.count),
         }
+    }
+
+    /// Lets latencies reorder the best level, if the policy has ranked it by load.
+    fn avoid_slow_nodes(&mut self, providers: &impl Providers, now: Instant) {
+        let router = providers.router();
+        let Some(level) = self.ranked.chunk_by_mut(|a, b| a.level() == b.level()).next() else {
+            return;
+        };
+        let is_by_load = match providers.policy() {
+            Policy::LocalFirst => !level[0].is_local,
+            policy => policy == Policy::LeastLoaded,
+        };
+
+        self.workload = (is_by_load && router.is_adaptive).then(|| providers.workload()).flatten();
+        if let Some(workload) = self.workload {
+            router.reply_times.lock().reorder(workload, level, now);
+        }
+    }
+
+    /// The workload for which the router should learn the latency of an attempt.
+    pub(crate) fn workload(&self) -> Option<Workload> {
+        self.workload
     }
 
     /// Completes the order with the candidates that a sample or a batch has left out.

@@ -26,6 +26,7 @@ use super::health::{HealthChange, HealthTable, InstanceStatus, Ticket};
 use super::outcome::Outcome;
 use super::pauses::PauseDetector;
 use super::random::CallRandomSource;
+use super::slow_nodes::{ReplyTimes, Workload};
 use crate::contract::fields::LoadReport;
 use crate::contract::info::is_internal_service;
 use crate::contract::info::policy::Policy;
@@ -74,6 +75,7 @@ pub(crate) struct Router {
     pub(crate) is_adaptive: bool,
     is_local_suspect: AtomicBool,
     pub(crate) batcher: CallBatcher,
+    pub(super) reply_times: Mutex<ReplyTimes>,
     pub(super) random: Arc<CallRandomSource>,
     pauses: Arc<PauseDetector>,
 }
@@ -99,6 +101,7 @@ impl Routers {
                 is_adaptive,
                 is_local_suspect: AtomicBool::new(false),
                 batcher: CallBatcher::default(),
+                reply_times: Mutex::default(),
                 random: Arc::clone(&self.random),
                 pauses: Arc::clone(&self.pauses),
             })
@@ -130,9 +133,10 @@ impl Routers {
         self.pauses.tick(now);
 
         // A count above one means that a client or a call still uses the entry.
-        self.methods
-            .lock()
-            .retain(|_, router| Arc::strong_count(router) > 1 || router.is_local_suspect());
+        self.methods.lock().retain(|_, router| {
+            let has_latencies = router.reply_times.lock().expire(now);
+            has_latencies || Arc::strong_count(router) > 1 || router.is_local_suspect()
+        });
         self.services.lock().retain(|_, service| {
             let mut health = service.health.lock();
             service.has_failures.store(health.expire(now, &is_member), Relaxed);
@@ -250,6 +254,17 @@ impl Router {
             self.set_local_suspect(true);
         }
         change
+    }
+
+    /// Records that an attempt has succeeded `now`, after this `latency`.
+    pub(crate) fn record_latency(
+        &self,
+        workload: Workload,
+        node: &NodeId,
+        latency: Duration,
+        now: Instant,
+    ) {
+        self.reply_times.lock().record(workload, node, latency, now);
     }
 
     /// Stores the load report that an attempt asked for, before the attempt [ends](Self::end).

@@ -301,6 +301,14 @@ where
         C::declared_status(reply.as_ref().err()?)
     }
 
+    fn may_decline() -> bool {
+        C::may_decline()
+    }
+
+    fn decline_reason(reply: &Result<Self::Value, E>) -> Option<String> {
+        C::decline_reason(reply.as_ref().err()?)
+    }
+
     fn item_status(item: &dyn Any) -> Option<Status> {
         S::error_status(item.downcast_ref()?)
     }

@@ -144,7 +144,9 @@ impl CallDriver {
         pick: &mut Option<NodePicker<'_>>,
     ) -> Result<bool, CallError> {
         let Some(local_node) = &self.call.local_node else { return Ok(false) };
-        let Some(found) = Candidates::try_find(local_node, &self.call) else { return Ok(false) };
+        let Some(mut found) = Candidates::try_find(local_node, &self.call) else {
+            return Ok(false);
+        };
 
         // Only a search can wait: for the members that `failover_if` needs, or for the description
         // that explains an incompatible signature.
@@ -160,7 +162,16 @@ impl CallDriver {
 
         // The application's closure may take arbitrarily long.
         self.is_just_started = pick.is_none();
-        let found = Candidates::pick(found, &mut self.call, pick.take(), &mut self.repick);
+        if let Some(picker) = pick {
+            let node = Arc::clone(local_node);
+            found = found.and_then(|found| found.pick(&node, &mut self.call, picker));
+            if found.as_ref().is_err_and(|why| {
+                Candidates::provider_may_appear(&node, &self.call, &node.mesh.view(), why)
+            }) {
+                return Ok(false);
+            }
+            self.repick = pick.take().and_then(NodePicker::into_repeated);
+        }
         self.use_candidates(found).map(|()| true)
     }
 
@@ -201,6 +212,11 @@ impl CallDriver {
             let pick = pick.or_else(|| Some(self.repick.take()?.restart(&mut self.call)));
             let found = if self.call.is_forwarded() {
                 Ok(self.candidates.clone())
+            } else if let Some(mut picker) = pick {
+                let found = Candidates::find_and_pick(&local_node, &mut self.call, &mut picker);
+                let found = found.boxed().await;
+                self.repick = picker.into_repeated();
+                found
             } else {
                 Candidates::find_settled(&local_node, &mut self.call).await
             };
@@ -214,7 +230,6 @@ impl CallDriver {
                 signature_changes.fetch(mesh, ours, node.id, *theirs, remaining).boxed().await;
             }
 
-            let found = Candidates::pick(found, &mut self.call, pick, &mut self.repick);
             let adopted = self.use_candidates(found);
             self.record_failure(&adopted);
             adopted.map(|()| self)
@@ -242,6 +257,12 @@ impl CallDriver {
         }
         // In any other state, the call waits before its first attempt.
         self.is_just_started &= racer.race().state() == State::Starting;
+
+        if let (Some(rules), Some(node), None) =
+            (&call.routing, &call.local_node, &candidates.route)
+        {
+            rules.check_gauge(node, call.method.names().0, &candidates.nodes);
+        }
 
         if let Some(delay) = call.hedge_delay(&candidates.nodes) {
             let _entered = enter(call.local_node.as_deref());
@@ -547,12 +568,17 @@ impl CallDriver {
             || self.repick.as_ref().is_some_and(|pick| pick.has_untried);
         // A local handler consumes the arguments, which a hedge, a rival or the failover after a
         // declined reply would still need.
-        let is_retained = call.hedge.is_some() || call.failover_if.is_some() || running.is_some();
+        let is_retained = call.hedge.is_some()
+            || call.failover_if.is_some()
+            || running.is_some()
+            || (call.may_decline && candidates.local_index == index);
         let mut args = Arguments { payload, encoded: args, is_retained };
         let options = AttemptOptions {
             began,
             route: candidates.route.as_ref(),
             has_alternative: has_choice && !route.failover.has_lost_node(),
+            // The time of a cast includes its wait in the provider's queue.
+            workload: route.workload().filter(|_| call.cast.is_none()),
             task: Some(task),
         };
         let attempt =

@@ -22,6 +22,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use macula_selector::matches_labelled;
 use tokio::task::coop::poll_proceed;
 
 use crate::call::attempt::inline::{InlineCall, is_local_suspect, report_reply, run_inline};
@@ -39,6 +40,7 @@ use crate::call::plan::start::CallStart;
 use crate::call::plan::state::ClientBackend;
 use crate::call::unicast::driver::{CallDriver, CandidateSearch, NextStep};
 use crate::cluster::Selector;
+use crate::cluster::labels::lookup;
 use crate::cluster::topology_cell::DeclaredTopology;
 use crate::contract::payload::method::{Error, Method, Value};
 use crate::contract::payload::shape::ShapeOf as _;
@@ -398,8 +400,10 @@ impl<'a> CallDispatch<'a> {
 #[inline(always)]
 fn runs_locally(spec: &CallSpec<'_>, local_node: &CallingNode, served: &ServedService) -> bool {
     // The common case is decided inline. All others take the full check in `matches_local`.
-    let is_plain =
-        matches!(spec.target, CallTarget::Unset) && !spec.hedge && spec.options.is_plain();
+    let is_plain = matches!(spec.target, CallTarget::Unset)
+        && !(spec.hedge | spec.may_decline)
+        && spec.picker.is_none()
+        && spec.options.is_plain();
     let is_local_by_default = is_plain
         && spec.defaults().prefers_local
         && !is_local_suspect(spec)
@@ -416,12 +420,18 @@ fn matches_local(spec: &CallSpec<'_>, local_node: &CallingNode, served: &ServedS
     let selects_local = |selector: &Selector| {
         // A selector that the topology does not know is rejected wherever it is used.
         let is_known = |declared: Arc<DeclaredTopology>| declared.topology.check(selector).is_ok();
-        selector.matches(&local_node.name, &local_node.tags)
+        let has_label = |key: &str, value: Option<&str>| {
+            local_node
+                .mesh
+                .labels(&local_node.id())
+                .is_some_and(|labels| lookup(&labels)(key, value))
+        };
+        matches_labelled(selector, &local_node.name, &local_node.tags, &has_label)
             && local_node.current_topology().is_none_or(is_known)
     };
     let is_match = match &spec.target {
         CallTarget::Node(id) => *id == local_node.id(),
-        CallTarget::Pick(_) | CallTarget::Among(_) => false,
+        CallTarget::Among(_) => false,
         CallTarget::Unset => {
             spec.policy().prefers_local()
                 && !is_local_suspect(spec)
@@ -430,7 +440,11 @@ fn matches_local(spec: &CallSpec<'_>, local_node: &CallingNode, served: &ServedS
         }
     };
 
-    is_match && !spec.hedge && spec.rare_options().all(|options| allows_local(options, served))
+    // Only a driver keeps the arguments for the next node. It does not find a hidden node's service.
+    let may_fail_over =
+        spec.may_decline && served.info().is_global() && !local_node.mesh.is_hidden();
+    let needs_driver = spec.hedge || may_fail_over || spec.picker.is_some();
+    is_match && !needs_driver && spec.rare_options().all(|options| allows_local(options, served))
 }
 
 /// Whether the options that do not select nodes let a call skip the driver.
@@ -438,6 +452,7 @@ fn allows_local(options: &RareOptions, served: &ServedService) -> bool {
     let RareOptions {
         version,
         failover_if,
+        filter,
         // `matches_local` has checked these.
         selector: _,
         target: _,
@@ -458,5 +473,7 @@ fn allows_local(options: &RareOptions, served: &ServedService) -> bool {
         stragglers: _,
         straggler_budget: _,
     } = options;
-    failover_if.is_none() && version.as_ref().is_none_or(|version| version.takes(served.version()))
+    failover_if.is_none()
+        && filter.is_none()
+        && version.as_ref().is_none_or(|version| version.takes(served.version()))
 }

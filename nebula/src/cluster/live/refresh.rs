@@ -20,6 +20,9 @@ pub(super) const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 /// count, whichever is greater. The pause is more than ten times as long as the refresh itself.
 const REFRESH_DELAY_PER_NODE: Duration = Duration::from_micros(20);
 
+/// Changes of labels refresh the snapshot at most this often.
+const LABEL_REFRESH_INTERVAL: Duration = Duration::from_millis(250);
+
 /// The parts of a node that [`run_refresh_loop`] keeps up to date.
 pub(crate) trait ClusterObserver {
     /// Called every second with this node's sample, so that the observer can fill in its fields
@@ -50,8 +53,21 @@ pub(crate) async fn run_refresh_loop(
     let mut publishing = std::pin::pin!(live.gauges.publish(&mesh));
     let mut was_drained = false;
 
+    let mut label_revision = 0;
+    let mut labels_due_at = Instant::now();
+
     loop {
+        let labels_changed = async {
+            mesh.labels_changed_since(label_revision).await;
+            if labels_due_at > Instant::now() {
+                tokio::time::sleep_until(labels_due_at).await;
+            }
+        };
         let is_sample_due = tokio::select! {
+            () = labels_changed => {
+                labels_due_at = Instant::now() + LABEL_REFRESH_INTERVAL;
+                false
+            }
             () = &mut publishing => return,
             result = changed.changed() => match result {
                 Ok(()) => false,
@@ -82,6 +98,7 @@ pub(crate) async fn run_refresh_loop(
             }
         }
 
+        label_revision = mesh.label_revision();
         let (view, nodes) = live.refresh(&mesh, &callers);
         live.check_contracts(&mesh, &contracts);
         observer.on_refresh(&mesh, view, nodes);

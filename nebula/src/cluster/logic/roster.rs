@@ -314,7 +314,10 @@ fn requires_tag(selector: &Selector, tag: &str) -> bool {
         SelectorExpr::Tag(name) => name == tag,
         SelectorExpr::All(clauses) => clauses.iter().any(|clause| requires_tag(clause, tag)),
         SelectorExpr::Either(clauses) => clauses.iter().all(|clause| requires_tag(clause, tag)),
-        SelectorExpr::Any | SelectorExpr::Node(_) | SelectorExpr::Not(_) => false,
+        SelectorExpr::Any
+        | SelectorExpr::Node(_)
+        | SelectorExpr::Label(..)
+        | SelectorExpr::Not(_) => false,
     }
 }
 

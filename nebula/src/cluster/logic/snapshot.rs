@@ -34,34 +34,28 @@ pub struct Nodes(pub(in crate::cluster) Arc<NodeIndex>);
 pub(in crate::cluster) struct NodeIndex {
     by_name: Box<[NodeInfo]>,
     /// Indexes into `by_name`, sorted by id.
-    by_id: Box<[usize]>,
-    /// Nodes that only lookups return, if no other node matches.
-    fallback: Option<Nodes>,
+    by_id: Box<[(NodeId, usize)]>,
+}
+
+impl NodeIndex {
+    pub(in crate::cluster) fn get(&self, id: NodeId) -> Option<&NodeInfo> {
+        let index = self.by_id.binary_search_by_key(&id, |(id, _)| *id).ok()?;
+        Some(&self.by_name[self.by_id[index].1])
+    }
 }
 
 impl Nodes {
     /// Creates a snapshot of these nodes. Of several nodes with the same id, the first is kept.
-    pub fn new(nodes: Vec<NodeInfo>) -> Self {
-        Self::with_fallback(nodes, Vec::new())
-    }
-
-    /// Like `new`, but a lookup by id, name, tag or selector searches the `fallback` nodes if
-    /// nothing in `nodes` matches. If `nodes` is empty, the fallback nodes are listed normally.
-    pub(crate) fn with_fallback(mut nodes: Vec<NodeInfo>, mut fallback: Vec<NodeInfo>) -> Self {
-        if nodes.is_empty() {
-            nodes.append(&mut fallback);
-        }
-        let fallback = (!fallback.is_empty()).then(|| Self::new(fallback));
-
+    pub fn new(mut nodes: Vec<NodeInfo>) -> Self {
         // The sort is stable, so the first node with each id is kept.
         nodes.sort_by_key(NodeInfo::id);
         nodes.dedup_by_key(|node| node.id());
 
         nodes.sort_unstable_by(|a, b| a.name().cmp(b.name()).then_with(|| a.id().cmp(&b.id())));
         let by_name = nodes.into_boxed_slice();
-        let mut by_id: Box<[usize]> = (0..by_name.len()).collect();
-        by_id.sort_unstable_by_key(|i| by_name[*i].id());
-        Self(Arc::new(NodeIndex { by_name, by_id, fallback }))
+        let mut by_id: Box<[_]> = by_name.iter().map(NodeInfo::id).zip(0..).collect();
+        by_id.sort_unstable();
+        Self(Arc::new(NodeIndex { by_name, by_id }))
     }
 
     /// The number of known nodes, connected or not.
@@ -97,14 +91,12 @@ impl Nodes {
         self.filtered(move |node| node.0.services.contains(&service))
     }
 
-    /// The nodes for which `predicate` returns true, or the fallback nodes for which it does if
-    /// there are none. Only these are cloned.
+    /// The nodes for which `predicate` returns true. Only these are cloned.
     fn filtered<F: Fn(&NodeInfo) -> bool>(
         &self,
         predicate: F,
     ) -> impl Iterator<Item = NodeInfo> + use<F> {
-        let fallback = self.0.fallback.as_ref().filter(|_| !self.0.by_name.iter().any(&predicate));
-        let Self(inner) = fallback.unwrap_or(self).clone();
+        let inner = Arc::clone(&self.0);
         (0..inner.by_name.len()).filter_map(move |i| {
             let node = &inner.by_name[i];
             predicate(node).then(|| node.clone())
@@ -113,11 +105,7 @@ impl Nodes {
 
     /// The node with this id.
     pub fn get(&self, id: NodeId) -> Option<NodeInfo> {
-        let NodeIndex { by_name, by_id, fallback } = &*self.0;
-        match by_id.binary_search_by_key(&id, |i| by_name[*i].id()) {
-            Ok(index) => Some(by_name[by_id[index]].clone()),
-            Err(_) => fallback.as_ref()?.get(id),
-        }
+        self.0.get(id).cloned()
     }
 
     /// The node with this full name. If several nodes have the name, connected ones have priority,
@@ -127,8 +115,7 @@ impl Nodes {
         let all = &self.0.by_name;
         let from = all.partition_point(|node| node.name() < name);
         let same_name = all[from..].iter().take_while(|node| node.name() == name);
-        let found = same_name.min_by_key(|node| Reverse(node.connected())).cloned();
-        found.or_else(|| self.0.fallback.as_ref()?.by_name(name))
+        same_name.min_by_key(|node| Reverse(node.connected())).cloned()
     }
 }
 

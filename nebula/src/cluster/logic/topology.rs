@@ -132,7 +132,9 @@ impl Topology {
     }
 
     /// The full names of the nodes that match a selector, sorted. A majority is counted over them.
+    /// Labels are [ignored](Selector::without_labels).
     pub fn configured(&self, selector: &Selector) -> Vec<&str> {
+        let selector = selector.without_labels();
         let matching = self.nodes.iter().filter(|(name, tags)| selector.matches(name, tags));
         matching.map(|(name, _)| name.as_str()).collect()
     }

@@ -214,7 +214,7 @@ impl LiveRoutesInput<'_> {
 
         let is_expected = known.and_then(|known| known.selector.as_ref()).is_some_and(|selector| {
             let tags = self.topology.and_then(|topology| topology.tags_of(name));
-            tags.is_some_and(|tags| selector.matches(name, tags))
+            tags.is_some_and(|tags| selector.without_labels().matches(name, tags))
         });
         let has_record =
             name == self.node || column.members.iter().any(|member| member.record.is_some());

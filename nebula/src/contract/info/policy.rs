@@ -35,6 +35,13 @@ use super::sticky_key::StickyKey;
 /// - If all nodes fail, only the worse half is ejected.
 ///
 /// With `LocalFirst` and `LeastLoaded`, a new node gets its full share gradually (slow start).
+///
+/// # Latency
+///
+/// These two policies also weigh a remote node's load by its latency, once its last two replies of a
+/// method have each taken twice as long as any of another node's last 16. A few calls keep probing it,
+/// so it has its share again within 15 s of its recovery. Only successes count, and only among calls
+/// that choose from the same nodes. A stream counts until it opens. A score replaces latency.
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, PartialEq)]
 #[non_exhaustive]
 pub enum Policy {
@@ -90,6 +97,9 @@ impl Policy {
     /// This holds across all callers that know the same nodes. While that node is gone or failing,
     /// calls go to the next node, which is also the same for all callers. Adding a node to n others
     /// moves about one key in n + 1, all of them to the new node.
+    ///
+    /// Keys belong to the names of nodes, so a restart under the same name moves none. Nodes that share
+    /// a name divide its keys.
     ///
     /// The hash of a key is the same on every machine and in every release: integers are hashed in
     /// little-endian order, and `usize` as `u64`. It depends on the `Hash` implementation of the

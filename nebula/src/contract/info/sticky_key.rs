@@ -40,6 +40,11 @@ impl StickyKey {
         (Reverse(self.weight(node)), *node)
     }
 
+    /// Like [`rank`](Self::rank), for the hash of a node's name.
+    pub(crate) fn rank_name(self, name_hash: u64) -> Reverse<u64> {
+        Reverse(mix(self.0 ^ name_hash))
+    }
+
     /// The weight of a node for this key. The key is assigned to the node with the highest weight,
     /// and ties go to the lower id.
     pub(crate) fn weight(self, node: &NodeId) -> u64 {

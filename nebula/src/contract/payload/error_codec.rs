@@ -35,6 +35,17 @@ pub trait ErrorCodec<E>: 'static {
         None
     }
 
+    /// Whether some errors of the type [decline](Self::decline_reason) their call.
+    fn may_decline() -> bool {
+        false
+    }
+
+    /// The message of the error, if a handler returns it to say that another node should try.
+    fn decline_reason(error: &E) -> Option<String> {
+        let _ = error;
+        None
+    }
+
     /// The hash of the shape of the error.
     fn shape() -> Result<u64, ShapeError>
     where
@@ -75,6 +86,44 @@ impl<E: IntoStatus + Send + 'static> ErrorCodec<E> for StatusError {
 
     fn declared_status(error: &E) -> Option<Status> {
         (TypeId::of::<E>() != TypeId::of::<String>()).then(|| error.status())
+    }
+
+    fn may_decline() -> bool {
+        E::may_fail_over()
+    }
+
+    fn decline_reason(error: &E) -> Option<String> {
+        error.fails_over().then(|| error.status().message().to_owned())
+    }
+}
+
+/// Like the codec `C`, for the [`RemoteError`] that was copied from an `E` with its status.
+#[derive(Debug)]
+pub struct CopiedError<E, C>(PhantomData<fn() -> (E, C)>);
+
+impl<E: IntoStatus + 'static, C: ErrorCodec<RemoteError>> ErrorCodec<RemoteError>
+    for CopiedError<E, C>
+{
+    type Error = C::Error;
+
+    fn receive(error: RemoteError) -> C::Error {
+        C::receive(error)
+    }
+
+    fn status(error: &RemoteError) -> Option<Status> {
+        C::status(error)
+    }
+
+    fn declared_status(error: &RemoteError) -> Option<Status> {
+        C::declared_status(error)
+    }
+
+    fn may_decline() -> bool {
+        E::may_fail_over()
+    }
+
+    fn decline_reason(error: &RemoteError) -> Option<String> {
+        error.was_marked_for_failover().then(|| error.to_string())
     }
 }
 

@@ -22,6 +22,12 @@ pub trait Method: Sized + Send + Sync + 'static {
     /// The names, ids and defaults of the method.
     const INFO: &'static MethodInfo;
 
+    /// Whether the handler may decline a call. That of an actor cannot, since no other node has it.
+    #[inline(always)]
+    fn may_decline() -> bool {
+        Self::Shape::may_decline() && !<Self::Api as Service>::INFO.is_keyed()
+    }
+
     /// The schemas that the method's types provide themselves.
     #[cfg(feature = "json")]
     fn derived_schemas() -> DerivedSchemas {

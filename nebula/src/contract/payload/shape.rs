@@ -91,6 +91,16 @@ pub trait ShapeOf<R>: Send + Sync + 'static {
         None
     }
 
+    /// See [`ErrorCodec::may_decline`].
+    fn may_decline() -> bool {
+        false
+    }
+    /// See [`ErrorCodec::decline_reason`].
+    fn decline_reason(reply: &R) -> Option<String> {
+        let _ = reply;
+        None
+    }
+
     /// Like `error_status`, for an item of a streaming reply.
     fn item_status(item: &dyn Any) -> Option<Status> {
         let _ = item;
@@ -204,6 +214,14 @@ impl<T: Wire, E: Wire, C: ErrorCodec<E>> ShapeOf<Result<T, E>> for Shape<true, C
 
     fn declared_status(reply: &Result<T, E>) -> Option<Status> {
         C::declared_status(reply.as_ref().err()?)
+    }
+
+    fn may_decline() -> bool {
+        C::may_decline()
+    }
+
+    fn decline_reason(reply: &Result<T, E>) -> Option<String> {
+        C::decline_reason(reply.as_ref().err()?)
     }
 }
 

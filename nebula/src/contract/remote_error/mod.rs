@@ -51,6 +51,8 @@ struct ChainEntry {
     io_kind: Option<io::ErrorKind>,
     status: Option<Status>,
     source: Option<RemoteError>,
+    /// Whether the original has `#[status(failover)]`. Such an error is never sent.
+    fails_over: bool,
     /// The public status for gateway clients. Cached, so that the details are logged once.
     public: OnceLock<Status>,
 }
@@ -79,7 +81,12 @@ impl RemoteError {
     pub(crate) fn with_status(error: impl Error + IntoStatus + 'static) -> Self {
         let mut copy = Self::copy(&error);
         copy.0.status = Some(error.shown().unwrap_or_else(|| error.status().internal()));
+        copy.0.fails_over = error.fails_over();
         copy
+    }
+
+    pub(crate) fn was_marked_for_failover(&self) -> bool {
+        self.0.fails_over
     }
 
     fn copy(error: &(dyn Error + 'static)) -> Self {

@@ -77,6 +77,21 @@ pub trait IntoStatus {
         }
         shown
     }
+
+    /// Whether this value has `#[status(failover)]`.
+    #[doc(hidden)]
+    fn fails_over(&self) -> bool {
+        false
+    }
+
+    /// Whether any value of the type may have it.
+    #[doc(hidden)]
+    fn may_fail_over() -> bool
+    where
+        Self: Sized,
+    {
+        false
+    }
 }
 
 /// Returns a clone.
@@ -124,6 +139,15 @@ impl<T: IntoStatus + ?Sized> IntoStatus for Box<T> {
 
     fn shown(&self) -> Option<Status> {
         (**self).shown()
+    }
+
+    fn fails_over(&self) -> bool {
+        (**self).fails_over()
+    }
+
+    // `T` may be unsized, so it cannot be asked.
+    fn may_fail_over() -> bool {
+        true
     }
 }
 

@@ -161,7 +161,8 @@ impl MemberLister {
         let mut listing = Listing::default();
         let matcher = Matcher::new(mesh, method);
         let records = view.nodes().iter().filter_map(|node| node.record.as_deref());
-        let records = records.filter(|record| lookup.filter.matches(record));
+        let records =
+            records.filter(|record| lookup.filter.matches_member(mesh, record) == Some(true));
         let mut found = Vec::from_iter(
             records.filter_map(|record| Some((record, matcher.find(record, &mut listing)?.key))),
         );

@@ -61,14 +61,17 @@ impl Located {
             _ if nodes.is_empty() || lookup.pings => Duration::ZERO,
             // A member that joins may have what the others lack.
             _ if lookup.tries_all && !is_exhausted => TTL,
-            NodeKind::Members if is_settled() => MEMBERS_TTL,
+            NodeKind::Members if is_settled() && !lookup.filter.has_labels() => MEMBERS_TTL,
             _ => TTL,
         };
 
         let (service, method) =
             lookup.method.clone().map(|method| (method.service, method.name)).unwrap_or_default();
         let selector = match &lookup.filter {
-            Filter::Selector(selector) if *selector != Selector::any() => selector.to_string(),
+            // The recipient checks what is authenticated, and its handler knows about its labels.
+            Filter::Selector(selector) if *selector != Selector::any() => {
+                selector.without_labels().to_string()
+            }
             _ => String::new(),
         };
 

@@ -73,6 +73,19 @@ impl Filter {
         }
     }
 
+    pub(crate) fn has_labels(&self) -> bool {
+        matches!(self, Self::Selector(selector) if macula_selector::has_labels(selector))
+    }
+
+    /// Like [`matches`](Self::matches) for a member, which may have labels. `None` if they have not
+    /// arrived.
+    pub(crate) fn matches_member(&self, mesh: &macula::Mesh, record: &NodeRecord) -> Option<bool> {
+        match self {
+            Self::Selector(selector) => crate::cluster::labels::selects(mesh, selector, record),
+            _ => Some(self.matches(record)),
+        }
+    }
+
     /// The names that a node must have one of, if any.
     pub(crate) fn names(&self) -> Option<Vec<&str>> {
         match self {

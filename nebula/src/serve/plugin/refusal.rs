@@ -13,6 +13,11 @@ use crate::contract::status::Status;
 /// Plugins see that failure as [`Refusal::Unavailable`], and may return it from `around`.
 const ACTIVATION_FAILED: &str = "cannot activate the actor: ";
 
+/// The same for a handler that has declined its call.
+const DECLINED: &str = "declined the call: ";
+/// The reason for a decline is sent in a field of the reply, so it is truncated to this length.
+const MAX_DECLINE_BYTES: usize = 512;
+
 /// The reason why a plugin rejects a call. The caller gets no reply from the method.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
@@ -28,8 +33,9 @@ pub enum Refusal {
         /// The suggested delay before a retry.
         retry_after: Duration,
     },
-    /// The service is not available on this node. The call is retried on another node if there is
-    /// one.
+    /// The service is not available on this node, or its handler has
+    /// [declined](crate::guide::routing#declining-a-call). The call is retried on another node if there
+    /// is one.
     ///
     /// An `around` hook that stops a running method for this reason drops the future of
     /// [`next`](crate::plugin::Around::next). In that case only an idempotent call is retried;
@@ -67,6 +73,17 @@ impl Refusal {
     pub(crate) fn activation_failure(&self) -> Option<&str> {
         let Self::Unavailable(reason) = self else { return None };
         reason.starts_with(ACTIVATION_FAILED).then_some(reason)
+    }
+
+    pub(crate) fn declined(reason: &str) -> Self {
+        let reason = &reason[..reason.floor_char_boundary(MAX_DECLINE_BYTES)];
+        Self::Unavailable(format!("{DECLINED}{reason}"))
+    }
+
+    /// The handler's own message, if it has declined the call.
+    pub(crate) fn decline_reason(&self) -> Option<&str> {
+        let Self::Unavailable(reason) = self else { return None };
+        reason.strip_prefix(DECLINED)
     }
 
     /// Rejects a call because the caller lacks permission: `forbidden`, with a reason.

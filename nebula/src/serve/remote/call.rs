@@ -241,7 +241,8 @@ impl CallRunner {
                 encode(control, *format, &mut **values, headers, is_error)
             }
             (Ok(_), None) => Err(HandlerError::Draining),
-            (Err(failure), _) => Err(failure.into_handler_error()),
+            (Err(failure), Some(control)) => Err(failure.into_reply(control)),
+            (Err(failure), None) => Err(failure.into_handler_error()),
         };
         call.clear();
         values.clear();

@@ -56,7 +56,7 @@ impl StreamingCall {
         let polled = self.call.poll(&mut *self.values, cx);
         match self.stop.poll_input(cx) {
             Poll::Ready(reason) => Poll::Ready(Err(self.record_stop(reason))),
-            Poll::Pending => polled.map_err(|failure| failure.into_handler_error()),
+            Poll::Pending => polled.map_err(|failure| failure.into_reply(&self.control)),
         }
     }
 

@@ -93,9 +93,53 @@ fn missing_stale_or_invalid_gauge_is_never_zero() {
         for name in ["", "a b", "é", &"x".repeat(33)] {
             assert_matches!(node.gauge(name), Err(GaugeError::InvalidName(_)), "{name}");
         }
-        (1..16).for_each(|number| drop(node.gauge(&format!("g{number}")).unwrap()));
-        assert_matches!(node.gauge("one_more"), Err(GaugeError::TooMany(_)));
-        assert!(node.gauge("free").is_ok());
+    });
+}
+
+#[test]
+fn cleared_gauge_frees_its_slot() {
+    run(1, async |mut cluster| {
+        let fleet = Fleet::start(&mut cluster, &[1]).await;
+        let node = &fleet.nodes[0];
+        (0..16).for_each(|number| node.gauge(&format!("g{number}")).unwrap().set(1.0));
+        assert_matches!(node.gauge("g16"), Err(GaugeError::TooMany(_)));
+
+        for number in 0..100 {
+            node.gauge(&format!("g{number}")).unwrap().clear();
+            node.gauge(&format!("g{}", number + 16)).unwrap().set(2.0);
+        }
+        sleep(ms(2000)).await;
+        let seen = fleet.web.nodes().get(node.id()).unwrap();
+        assert_eq!(
+            ["g99", "g100", "g115"].map(|name| seen.gauge(name)),
+            [None, Some(2.0), Some(2.0)]
+        );
+    });
+}
+
+#[test]
+fn score_of_an_unknown_gauge_is_reported_once_with_the_nearest_name() {
+    test_support::isolate!();
+    let log = test_support::CapturedLog::default();
+    tracing_subscriber::fmt().with_ansi(false).with_writer(log.clone()).init();
+    run(1, async |mut cluster| {
+        let fleet = Fleet::start(&mut cluster, &[1, 2, 3]).await;
+        fleet.nodes[0].gauge("gpu_free_mb").unwrap().set(1.0);
+        fleet.nodes[0].gauge("queue").unwrap().set(1.0);
+        sleep(ms(2000)).await;
+
+        for name in ["gpu_free_mb", "gpu_fre_mb"] {
+            for _ in 0..100 {
+                fleet.admin.value().balance_by(Score::highest(name)).await.unwrap();
+                sleep(ms(100)).await;
+            }
+        }
+        let lines = log.lines("nebula::cluster::choices");
+        assert_eq!(lines.len(), 1, "{lines:?}");
+        assert!(
+            lines[0].contains("gpu_fre_mb") && lines[0].contains("nearest=\"gpu_free_mb"),
+            "{lines:?}"
+        );
     });
 }
 

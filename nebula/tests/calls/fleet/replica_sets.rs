@@ -183,7 +183,7 @@ fn declined_reply_of_picked_nodes_is_not_returned_while_a_member_is_missing() {
         run(1, async |mut cluster| {
             let fleet = Fleet::start(&mut cluster, &[1, 1, 1]).await;
             let call = || {
-                let call = fleet.admin.value().pick_with_failover(|nodes| nodes.iter().next());
+                let call = fleet.admin.value().pick(|nodes| nodes.iter().next());
                 call.failover_if(|reply| *reply == Ok(1))
             };
             assert_eq!(call().await, Ok(1));

@@ -16,14 +16,9 @@ fn first_by_name(nodes: Nodes) -> Option<NodeInfo> {
 
 type Choose = fn(Nodes) -> Option<NodeInfo>;
 
-fn once(store: &StoreClient, choose: Choose) -> impl Future<Output = bool> + use<> {
+fn picked(store: &StoreClient, choose: Choose) -> impl Future<Output = bool> + use<> {
     let store = store.clone();
     async move { store.read().pick(choose).await.is_ok() }
-}
-
-fn repeated(store: &StoreClient, choose: Choose) -> impl Future<Output = bool> + use<> {
-    let store = store.clone();
-    async move { store.read().pick_with_failover(choose).await.is_ok() }
 }
 
 #[test]
@@ -31,7 +26,7 @@ fn burst_of_picks_spreads_over_unconnected_nodes() {
     run(1, async |mut cluster| {
         let (_nodes, databases, web) = start(&mut cluster, 4, Shape::USUAL).await;
         let store = StoreClient::new(&web);
-        futures_util::future::join_all((0..40).map(|_| once(&store, least_loaded))).await;
+        futures_util::future::join_all((0..40).map(|_| picked(&store, least_loaded))).await;
         assert_eq!(Vec::from_iter(databases.iter().map(|it| it.take_calls())), [10; 4]);
     });
 }
@@ -43,7 +38,7 @@ fn node_that_hangs_or_fails_fast_does_not_look_idle() {
             let (_nodes, databases, web) = start(&mut cluster, 3, Shape::USUAL).await;
             databases[0].set_fault(Some(fault));
             let store = StoreClient::new(&web);
-            let calls = offer(1, 30.0, 25.0, || once(&store, least_loaded)).await;
+            let calls = offer(1, 30.0, 25.0, || picked(&store, least_loaded)).await;
             assert!(calls.success_rate(10.0) >= 0.98, "{fault:?}: {}", calls.success_rate(10.0));
         });
     }
@@ -68,7 +63,7 @@ fn snapshot_shows_the_load_of_a_node_that_never_replies() {
 }
 
 #[test]
-fn only_a_repeatable_pick_loses_no_call_in_a_crash() {
+fn pick_loses_no_call_in_a_crash() {
     run(1, async |mut cluster| {
         let (nodes, _, web) = start(&mut cluster, 3, Shape::USUAL).await;
         let store = StoreClient::new(&web);
@@ -76,12 +71,9 @@ fn only_a_repeatable_pick_loses_no_call_in_a_crash() {
             sleep(ms(2000)).await;
             cluster.kill(&nodes[0]);
         };
-        let (once, repeated, ()) = tokio::join!(
-            offer(1, 20.0, 10.0, || once(&store, first_by_name)),
-            offer(2, 20.0, 10.0, || repeated(&store, first_by_name)),
-            crash,
-        );
-        assert_eq!((once.success_rate(3.0), repeated.success_rate(0.0)), (1.0, 1.0));
+        let (calls, ()) =
+            tokio::join!(offer(2, 20.0, 10.0, || picked(&store, first_by_name)), crash);
+        assert_eq!(calls.success_rate(0.0), 1.0);
     });
 }
 
@@ -92,10 +84,10 @@ fn ejected_node_is_offered_only_if_the_closure_takes_no_other() {
         let store = StoreClient::new(&web);
         let needs_first: Choose = |nodes| nodes.iter().find(|node| node.name() == "db-0");
         databases[0].set_fault(Some(Fault::Panics));
-        assert!(!repeated(&store, first_by_name).await && !repeated(&store, first_by_name).await);
-        assert!(repeated(&store, first_by_name).await);
+        assert!(!picked(&store, first_by_name).await && !picked(&store, first_by_name).await);
+        assert!(picked(&store, first_by_name).await);
         assert_eq!([0, 1].map(|at| databases[at].take_calls()), [2, 1]);
-        assert!(!repeated(&store, needs_first).await && !once(&store, needs_first).await);
+        assert!(!picked(&store, needs_first).await && !picked(&store, needs_first).await);
         assert_eq!([0, 1].map(|at| databases[at].take_calls()), [2, 0]);
     });
 }

@@ -217,11 +217,10 @@ fn closure_picks_a_node_again_that_did_not_answer_its_ping() {
         cluster.kill(&site.servers[2].0);
         let first =
             |nodes: nebula::nodes::Nodes| nodes.iter().min_by_key(|it| it.name().to_owned());
-        let (reply, ()) =
-            join!(site.reports.read(0, Vec::new()).pick_with_failover(first), async {
-                sleep(ms(1500)).await;
-                cluster.resume(&site.servers[1].0);
-            });
+        let (reply, ()) = join!(site.reports.read(0, Vec::new()).pick(first), async {
+            sleep(ms(1500)).await;
+            cluster.resume(&site.servers[1].0);
+        });
         assert_eq!(reply.unwrap(), "db-1");
     });
 }
@@ -325,7 +324,7 @@ fn picked_rival_answers_if_the_first_node_recovers_and_declines() {
         let call = site.reports.read(3000, Vec::new()).timeout(60 * SECOND);
         let call = call
             .failover_if(|name| name != "db-1")
-            .pick_with_failover(|nodes| nodes.into_iter().min_by_key(|it| it.name().to_owned()));
+            .pick(|nodes| nodes.into_iter().min_by_key(|it| it.name().to_owned()));
         let ((), reply) = join!(biased;
             async {
                 let server = site.next_server().await;

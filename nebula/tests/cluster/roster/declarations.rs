@@ -123,7 +123,7 @@ fn isolated_replicas_have_no_majority_and_no_complete_reply() {
         assert!(error.contains("most of its seeds"), "{error}");
         assert!(!store.put().all().await.unwrap().is_complete());
 
-        let picked = store.get().pick_with_failover(|nodes| nodes.iter().next());
+        let picked = store.get().pick(|nodes| nodes.iter().next());
         picked.failover_if(Option::is_none).await.unwrap_err();
         store.get().failover_if(Option::is_none).await.unwrap_err();
     });

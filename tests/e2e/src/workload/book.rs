@@ -1,6 +1,6 @@
 use std::fs::{self, File};
 use std::io::{self, Write};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,6 +14,8 @@ use crate::workload::contract::{Ledger, Overdrawn, Who};
 pub struct Book {
     name: String,
     log: Arc<File>,
+    /// While this file exists, `find_slowly` takes 100 times as long.
+    slow_marker: PathBuf,
 }
 
 impl Book {
@@ -25,7 +27,11 @@ impl Book {
         fs::create_dir_all(dir)?;
         let log =
             File::options().create(true).append(true).open(dir.join(format!("{name}.log")))?;
-        Ok(Self { name: name.to_owned(), log: Arc::new(log) })
+        Ok(Self {
+            name: name.to_owned(),
+            log: Arc::new(log),
+            slow_marker: dir.join(format!("{name}.slow")),
+        })
     }
 
     fn executed(&self, method: &str, call: u64) -> u64 {
@@ -44,7 +50,7 @@ impl Ledger for Book {
 
     async fn find_slowly(&self, call: u64, wait: Duration) -> u64 {
         let answer = self.executed("find_slowly", call);
-        tokio::time::sleep(wait).await;
+        tokio::time::sleep(if self.slow_marker.exists() { 100 * wait } else { wait }).await;
         answer
     }
 

@@ -287,3 +287,31 @@ async fn draining_node_finishes_in_flight_calls_and_rejects_new_calls() {
     assert!(added.iter().all(|outcome| outcome.result.is_ok()), "{added:#?}");
     site.judge(&[outcomes, added].concat());
 }
+
+#[tokio::test]
+async fn process_that_becomes_slow_loses_its_share_until_it_recovers() {
+    let (_dir, site) = site();
+    let _servers = site.serve_all(["s1", "s2", "s3"]).await;
+    let node = site.node("client").start().await.unwrap();
+    site.sees(&node, &["s1", "s2", "s3"]).await;
+    let ledger = LedgerClient::new(&node);
+    let share_of_s3 = async |calls: usize| {
+        let before = site.executions("s3", "find_slowly");
+        for _ in 0..calls {
+            ledger.find_slowly(site.call(), SECOND / 100).timeout(60 * SECOND).await.unwrap();
+        }
+        (site.executions("s3", "find_slowly") - before) as f64 / calls as f64
+    };
+    until("s3 has its share", async || share_of_s3(60).await > 0.25).await;
+
+    let marker = site.books().join("s3.slow");
+    std::fs::write(&marker, "").unwrap();
+    let (first, later) = (share_of_s3(20).await, share_of_s3(200).await);
+    println!("the slow process got {first} of the first 20 calls, and {later} of the next 200");
+    assert!(later < 0.05, "{later}");
+
+    std::fs::remove_file(marker).unwrap();
+    let recovered = Instant::now();
+    until("s3 has its share again", async || share_of_s3(60).await > 0.25).await;
+    println!("it had its share again after {:?}", recovered.elapsed());
+}

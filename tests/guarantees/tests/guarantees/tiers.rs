@@ -62,6 +62,14 @@ fn rotating_sweeps() {
     run_scripts(steps.collect());
 }
 
+/// In this step, a stopping replica hands its state over while its last peer stops too.
+#[test]
+fn replicas_that_stop_together_report_no_loss() {
+    isolate!();
+    let step = "step:reliant_periodic+reliant_singleton+reliant_group/remote/stop_all@56";
+    run_scripts(script::parse(step, 1));
+}
+
 #[test]
 #[ignore = "slow"]
 #[cfg(target_os = "linux")]

@@ -100,7 +100,10 @@ fn print_summary(row: &NodeRow) -> CommandResult {
     let columns = ["TAGS", "VERSION", "UP", "CPU", "MEMORY", "RUNNING", "QUEUED", "GAUGES"];
     let cells = columns.map(|heading| (heading.to_lowercase(), row.cell(heading)));
     let present = cells.iter().filter(|(_, cell)| !matches!(&**cell, "" | "-"));
-    output::text(&Vec::from_iter(present.map(|(name, cell)| format!("{name}: {cell}"))).join("; "))
+    output::text(
+        &Vec::from_iter(present.map(|(name, cell)| format!("{name}: {cell}"))).join("; "),
+    )?;
+    row.label_clauses().try_for_each(|label| output::text(&format!("label: {label}")))
 }
 
 fn print_activity(reports: &[NamedReport<'_>]) -> CommandResult {

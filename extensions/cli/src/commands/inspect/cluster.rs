@@ -1,5 +1,7 @@
 //! Commands that show nodes, services and their history.
 
+use std::collections::BTreeSet;
+
 use std::time::Duration;
 
 use nebula::extend::{NodeExt as _, inspect};
@@ -38,10 +40,25 @@ impl ListScope {
     }
 }
 
-pub(crate) async fn nodes(node: &Node, scope: ListScope, output: Output) -> CommandResult {
+pub(crate) async fn nodes(
+    node: &Node,
+    scope: ListScope,
+    on: Option<&nebula::Selector>,
+    output: Output,
+) -> CommandResult {
     wait_for_metrics(node).await;
     let mut nodes = node_rows(node, &node.cluster().history().await.departures);
     nodes.retain(|node| scope != ListScope::Live || node.is_live());
+    if let Some(selector) = on {
+        // A departed node is listed if it may have matched, since its labels are unknown.
+        let live =
+            BTreeSet::from_iter(node.nodes().matching(selector).map(|node| node.id().to_string()));
+        nodes.retain(|row| {
+            let tags = row.tags.iter().cloned().collect();
+            live.contains(&row.id)
+                || (!row.is_live() && selector.without_labels().matches(&row.name, &tags))
+        });
+    }
     let (mut left, nodes): (Vec<_>, Vec<_>) = nodes
         .into_iter()
         .partition(|node| node.state == MemberState::Left && scope != ListScope::All);
@@ -55,9 +72,10 @@ pub(crate) async fn nodes(node: &Node, scope: ListScope, output: Output) -> Comm
     ];
     let optional = [
         "LINKS", "VERSION", "MEMORY", "P99", "QUEUED", "TAGS", "UP", "CPU", "RUNNING", "GAUGES",
-        "ERRORS/S", "CALLS/S", "FAILED/S",
+        "LABELS", "ERRORS/S", "CALLS/S", "FAILED/S",
     ];
     headings.extend(nodes.iter().any(|node| node.links_text().is_some()).then_some("LINKS"));
+    headings.extend(nodes.iter().any(|node| !node.labels.is_empty()).then_some("LABELS"));
     headings.extend(nodes.iter().any(|node| !node.gauges.is_empty()).then_some("GAUGES"));
 
     let cells = |node: &NodeRow| headings.iter().map(|heading| node.cell(heading)).collect();

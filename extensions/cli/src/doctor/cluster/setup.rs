@@ -179,7 +179,9 @@ pub(crate) fn check_selectors(snapshot: &ClusterSnapshot) -> Vec<Finding> {
         for service in report.services.iter().filter(|service| service.takes_calls) {
             let excludes = |method: &String| {
                 let selector = service.selectors.get(method).and_then(|text| text.parse().ok());
-                selector.is_some_and(|selector: nebula::Selector| !selector.matches(name, &tags))
+                selector.is_some_and(|selector: nebula::Selector| {
+                    !selector.without_labels().matches(name, &tags)
+                })
             };
             let mut rows = snapshot.services.iter().filter(|row| row.service == service.name);
             let row = rows.find(|row| row.nodes.iter().any(|provider| provider == name));

@@ -165,6 +165,30 @@ async fn drain_resume_and_why_take_a_selector_and_nodes_shows_gauges() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn commands_show_labels_and_select_by_them() {
+    let (cluster, nodes, _) = start("cli-labels").await;
+    let _held = nodes[1].label("model", "meta-llama/Llama-3.1-8B").unwrap();
+    while cluster.node.nodes().matching(&"model=*".parse().unwrap()).next().is_none() {
+        tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+    }
+
+    let llama = "model=meta-llama/Llama-3.1-8B";
+    for (args, status, expected) in [
+        (&["nodes"][..], 0, r#""labels":{"model":["meta-llama/Llama-3.1-8B"]}"#),
+        (&["nodes", "--table"], 0, llama),
+        (&["why", "Admin.reload", "--on", llama], 0, r#""can_be_asked":["app-2"]"#),
+        (&["call", "Admin.reload", "--on", "!model=*", "--all"], 0, "app-4"),
+        (&["drain", "--on", llama, "--table"], 0, "app-2 is drained"),
+        (&["nodes", "--on", "model="], 2, "value"),
+    ] {
+        assert_output(&run(&cluster, args).await, status, expected);
+    }
+    let others = run(&cluster, &["nodes", "--on", "!model=*", "--table"]).await;
+    assert_output(&others, 0, "app-1");
+    assert!(!format!("{others:?}").contains("app-2"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn majority_counts_the_topology_of_the_providers() {
     let cluster = TestCluster::start(&format!("cli-majority-{}", std::process::id())).await;
     let node = cluster.join("app-1").await;

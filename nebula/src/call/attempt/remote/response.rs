@@ -84,6 +84,10 @@ impl RemoteAttempt {
                         let executed = false;
                         *Failure::refused(Refusal::from_remote_reason(&why), executed)
                     }
+                    Some(Reason::Declined(why)) if error == RpcError::Draining => {
+                        let executed = false;
+                        *Failure::refused(Refusal::declined(&why), executed)
+                    }
                     _ => self.failure(error, has_replied),
                 }
             }
@@ -242,6 +246,9 @@ impl RemoteAttempt {
         self.report_outcome(Outcome::from_reply(error.is_some()));
 
         history.latency.observe(&self.target.id, elapsed);
+        if let Some(workload) = self.workload.filter(|_| error.is_none()) {
+            history.router.record_latency(workload, &self.target.id, elapsed, at);
+        }
         call.recorder().replied(&self.target, elapsed, at, error);
         elapsed
     }

@@ -15,7 +15,7 @@ use futures_util::Stream;
 use nebula_codec::wire::Wire;
 
 use crate::contract::payload::error_codec::{
-    ErrorCodec, NoError, PlainError, RebuiltError, StatusError,
+    CopiedError, ErrorCodec, NoError, PlainError, RebuiltError, StatusError,
 };
 use crate::contract::remote_error::{AsError, Boxed, RemoteError};
 use crate::contract::status::IntoStatus;
@@ -130,8 +130,8 @@ error_codes! {
     1: [Wire + IntoStatus] E, StatusError, E::from;
     2: [Wire] E, PlainError, E::from;
     3: [Never] NoError, NoError, E::never;
-    4: [Error + IntoStatus + Rebuilt] RemoteError, RebuiltError<E>, RemoteError::with_status;
-    5: [Error + IntoStatus] RemoteError, StatusError, RemoteError::with_status;
+    4: [Error + IntoStatus + Rebuilt] RemoteError, CopiedError<E, RebuiltError<E>>, RemoteError::with_status;
+    5: [Error + IntoStatus] RemoteError, CopiedError<E, StatusError>, RemoteError::with_status;
     6: [Error + Rebuilt] RemoteError, RebuiltError<E>, RemoteError::new;
     7: [Error] RemoteError, StatusError, RemoteError::new;
     8: [AsError<Boxed> + Rebuilt] RemoteError, RebuiltError<E>, RemoteError::new;

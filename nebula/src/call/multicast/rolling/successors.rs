@@ -60,7 +60,8 @@ impl Successors {
             let revision = local_node.live.revision();
             let current = mesh.view();
             if view.as_ptr() != Arc::as_ptr(&current) {
-                *eligible = ProviderQuery { local_node, call }.find(&current).nodes;
+                // A restarted node may have no labels yet.
+                *eligible = ProviderQuery { local_node, call }.providers(&current).to_vec();
                 *view = Arc::downgrade(&current);
             }
 

@@ -26,8 +26,11 @@ pub(super) fn sort(candidates: &mut [Candidate], policy: Policy, counter: u64, r
             Policy::RoundRobin => level.rotate_left((counter % level.len() as u64) as usize),
             Policy::Random => level.shuffle(rng),
             Policy::Closest => closest(level, rng),
+            // A name outlives a restart, whereas an id may not. Namesakes divide their keys by id.
             Policy::Sticky(key) | Policy::StickyBounded(key) | Policy::Pinned(key) => {
-                level.sort_by_cached_key(|candidate| key.rank(&candidate.node));
+                level.sort_by_cached_key(|candidate| {
+                    (key.rank_name(candidate.name_hash), key.rank(&candidate.node))
+                });
             }
         }
     }

@@ -34,8 +34,8 @@ use nebula_util::backoff::{Backoff, jitter};
 use nebula_util::discard::Discard as _;
 use rand::{Rng, RngExt};
 
-/// The maximum number of attempts of one call, including the first. Waits for capacity and the
-/// search for an actor's owner can add rejected attempts.
+/// The maximum number of attempts of one call, including the first. Waits for capacity, for a
+/// provider and for an actor's owner can add rejected attempts.
 pub(crate) const MAX_ATTEMPTS: u32 = 32;
 
 /// The number of nodes that may crash while they run one call.
@@ -315,8 +315,10 @@ impl FailoverMachine {
             return self.give_up(RetryLimit::Budget);
         }
 
-        // Neither a wait for capacity nor the search for an actor's owner uses up attempts.
-        self.attempts += u32::from(!is_capacity_wait && !seeks_owner);
+        // A wait for capacity, for a provider or for an actor's owner uses up no attempts.
+        let awaits_provider =
+            failed.is_rejected && failed.waits_until_accepted && failed.executed == Executed::No;
+        self.attempts += u32::from(!is_capacity_wait && !awaits_provider && !seeks_owner);
         self.charged += u32::from(!is_free);
 
         if !has_next {

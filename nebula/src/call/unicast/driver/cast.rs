@@ -254,13 +254,13 @@ impl CallDriver {
     /// A cast that was only turned away is retried without limit, and one that has timed out never.
     #[cold]
     pub(super) fn apply_cast_rules(&self, failed: &mut FailedAttempt) {
-        use Outcome::{Draining, NotServed, Overloaded, TimedOut, Unreachable};
+        use Outcome::{Draining, HandlerDeclined, NotServed, Overloaded, TimedOut, Unreachable};
 
         failed.time_budget = self.call.time_budget;
         match (failed.attempt.executed, &failed.attempt.outcome, &mut failed.retry) {
             (
                 Executed::No,
-                Draining | NotServed | Overloaded | TimedOut | Unreachable(_),
+                Draining | HandlerDeclined(_) | NotServed | Overloaded | TimedOut | Unreachable(_),
                 Some(retry),
             ) => {
                 retry.executed = rpc::Executed::No;

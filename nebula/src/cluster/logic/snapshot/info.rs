@@ -7,9 +7,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use macula::Mesh;
+use macula::directory::Labels;
 use macula::identity::NodeId;
+use macula_selector::matches_labelled;
 use nebula_util::text::Safe;
 
+use crate::cluster::labels::lookup;
 use crate::cluster::logic::gauges::GaugeValues;
 use crate::cluster::logic::runtime::Runtime;
 use crate::cluster::{Selector, short_name};
@@ -19,15 +22,11 @@ use crate::cluster::{Selector, short_name};
 /// Reading it does no I/O, and cloning only increments a reference count. Use
 /// [`last_seen`](Self::last_seen) to decide whether its metrics are recent enough.
 #[derive(Clone)]
-pub struct NodeInfo(pub(super) Arc<NodeFacts>, LiveState);
-
-/// Live values that override the shared facts in the snapshot passed to a `pick` closure.
-#[derive(Clone, Copy, Default)]
-struct LiveState {
-    load: Option<u16>,
-    /// Whether outlier detection avoids the node. Its CPU and memory usage then read as unknown.
-    is_ejected: bool,
-}
+pub struct NodeInfo(
+    pub(super) Arc<NodeFacts>,
+    /// Overrides the shared load in the snapshot of a `pick` closure.
+    Option<u16>,
+);
 
 /// The fields of a [`NodeInfo`]. Tests of closures that choose nodes can build them.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -39,6 +38,8 @@ pub struct NodeFacts {
     pub name: String,
     /// The tags of the node.
     pub tags: BTreeSet<String>,
+    /// The labels of the node; empty until they have arrived.
+    pub labels: Labels,
     /// Whether membership considers the node live and reachable. Includes draining nodes.
     pub connected: bool,
     /// Whether the node is shutting down: it finishes its calls and rejects new ones.
@@ -72,6 +73,7 @@ impl NodeFacts {
             id,
             name: name.into(),
             tags: BTreeSet::new(),
+            labels: Labels::default(),
             connected: true,
             draining: false,
             is_self: false,
@@ -94,17 +96,12 @@ impl NodeInfo {
 
     /// Wraps these facts in a shared value.
     pub fn new(facts: NodeFacts) -> Self {
-        Self(Arc::new(facts), LiveState::default())
+        Self(Arc::new(facts), None)
     }
 
     pub(crate) fn with_load(mut self, load: usize) -> Self {
-        self.1.load = Some(u16::try_from(load).unwrap_or(u16::MAX));
+        self.1 = Some(u16::try_from(load).unwrap_or(u16::MAX));
         self
-    }
-
-    /// Makes the node lose every comparison of load, CPU or memory.
-    pub(crate) fn ejected(self) -> Self {
-        Self(self.0, LiveState { load: Some(u16::MAX), is_ejected: true })
     }
 
     /// The public key of the node, which is unique.
@@ -132,9 +129,14 @@ impl NodeInfo {
         self.0.tags.contains(tag)
     }
 
+    /// The node's [labels](crate::Node::label).
+    pub fn labels(&self) -> &Labels {
+        &self.0.labels
+    }
+
     /// Whether the selector matches this node.
     pub fn matches(&self, selector: &Selector) -> bool {
-        selector.matches(&self.0.name, &self.0.tags)
+        matches_labelled(selector, &self.0.name, &self.0.tags, &lookup(&self.0.labels))
     }
 
     /// Whether membership considers the node live and reachable. Includes draining nodes.
@@ -169,7 +171,7 @@ impl NodeInfo {
     /// The other callers' share can be seconds old, so callers that choose the minimum may all
     /// choose the same node. In a [`pick`](crate::Call::pick) closure, the value is never `None`.
     pub fn load(&self) -> Option<u16> {
-        self.1.load.or(self.0.load)
+        self.1.or(self.0.load)
     }
 
     /// The value of one of the node's [gauges](crate::Node::gauge). `None` if the node has not set
@@ -219,15 +221,13 @@ impl NodeInfo {
     /// The utilization of the node's [tightest memory limit](Runtime::memory_total), in thousandths
     /// (0 to 1000). 1001 if it is unknown, so that `min_by_key` never prefers a node without a sample.
     pub fn memory_permille(&self) -> u32 {
-        let measured = self.runtime().filter(|_| !self.1.is_ejected);
-        measured.and_then(Runtime::memory_permille).unwrap_or(Self::UNKNOWN_PERMILLE)
+        self.runtime().and_then(Runtime::memory_permille).unwrap_or(Self::UNKNOWN_PERMILLE)
     }
 
     /// The node's [CPU utilization](Runtime::cpu_permille), in thousandths (0 to 1000). 1001 if it
     /// is unknown, so that `min_by_key` never prefers a node without a sample.
     pub fn cpu_permille(&self) -> u32 {
-        let measured =
-            self.runtime().filter(|runtime| runtime.memory_total > 0 && !self.1.is_ejected);
+        let measured = self.runtime().filter(|runtime| runtime.memory_total > 0);
         measured.map_or(Self::UNKNOWN_PERMILLE, |runtime| runtime.cpu_permille.min(1000).into())
     }
 }

@@ -7,7 +7,6 @@ pub trait Users {
 }
 
 async fn calls(users: UsersClient) {
-    let _ = users.find(1).on(tag("db")).pick(|nodes| nodes.connected().next()).await;
     let _ = users.find(1).pick(|nodes| nodes.connected().next()).on(tag("db")).await;
 }
 

@@ -3,6 +3,7 @@
 use futures_util::FutureExt as _;
 use nebula::Service;
 use nebula::prelude::*;
+use serde::{Deserialize, Serialize};
 
 use super::Operation;
 use crate::history::{Outcome, Receipt};
@@ -22,6 +23,16 @@ pub(crate) enum Method {
     Impatient,
     Queued,
     Unqueued,
+    Declining,
+}
+
+#[derive(Debug, Deserialize, IntoStatus, Serialize, thiserror::Error)]
+enum ModelError {
+    #[error("the model is not loaded")]
+    #[status(code = 503, failover)]
+    NotLoaded,
+    #[error("{0}")]
+    Internal(String),
 }
 
 #[service(global)]
@@ -40,15 +51,25 @@ trait Annotated {
     async fn queued(&self, cx: &Context, ticket: Ticket) -> Result<Receipt, String>;
     #[api(max_concurrent = 1, queue = 0)]
     async fn unqueued(&self, cx: &Context, ticket: Ticket) -> Result<Receipt, String>;
+    /// `p4` declines each call.
+    #[api]
+    async fn declining(&self, cx: &Context, ticket: Ticket) -> Result<Receipt, ModelError>;
 }
 
 macro_rules! handlers {
     ($($method:ident)*) => {
-        impl Annotated for Provider {$(
-            async fn $method(&self, cx: &Context, ticket: Ticket) -> Result<Receipt, String> {
+        impl Annotated for Provider {
+            $(async fn $method(&self, cx: &Context, ticket: Ticket) -> Result<Receipt, String> {
                 self.begin_call(ticket, cx).work().await
+            })*
+
+            async fn declining(&self, cx: &Context, ticket: Ticket) -> Result<Receipt, ModelError> {
+                if self.id == 4 {
+                    return Err(ModelError::NotLoaded);
+                }
+                self.plain(cx, ticket).await.map_err(ModelError::Internal)
             }
-        )*}
+        }
     };
 }
 
@@ -75,6 +96,9 @@ async fn call(caller: Caller, ticket: Ticket) -> Outcome {
         Some(Method::Impatient) => client.impatient(ticket).await,
         Some(Method::Queued) => client.queued(ticket).await,
         Some(Method::Unqueued) => client.unqueued(ticket).await,
+        Some(Method::Declining) => {
+            return client.declining(ticket).await.map_or_else(Outcome::from, Outcome::replied);
+        }
     };
     result.map_or_else(Outcome::from, Outcome::replied)
 }

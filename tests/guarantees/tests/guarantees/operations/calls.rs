@@ -143,7 +143,7 @@ async fn extended(caller: Caller, ticket: Ticket) -> Outcome {
 async fn pick(caller: Caller, ticket: Ticket) -> Outcome {
     let turn = ticket.request().unwrap_or(0);
     let choose = move |nodes: nebula::nodes::Nodes| nodes.iter().nth(turn % nodes.len().max(1));
-    let reply = client(&caller, ticket).read(ticket).pick_with_failover(choose).await;
+    let reply = client(&caller, ticket).read(ticket).pick(choose).await;
     reply.map_or_else(Outcome::from, Outcome::replied)
 }
 

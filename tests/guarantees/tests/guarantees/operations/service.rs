@@ -231,6 +231,7 @@ pub(super) async fn serve(node: Node, provider: Provider) {
 }
 
 pub(super) fn build(node: &Node, provider: Provider) -> Service {
+    provider.prepare(node);
     let service = match (node.mesh().is_via_hub(), provider.build) {
         (false, Build::Current) => Service::new(Member(provider.clone())),
         (false, Build::Previous) => Service::new(PreviousMember),

@@ -8,7 +8,7 @@ pub(super) const IN_ADAPTERS: &[(&str, &str)] = &[
     ("api::timeout Call::max_extensions", "extended"),
     ("Call::cast", "cast"),
     ("Call::hedge", "hedged"),
-    ("Call::pick_with_failover", "pick"),
+    ("Call::pick", "pick"),
     ("Call::all", "all"),
     ("Call::first", "first"),
     ("Call::quorum", "quorum"),
@@ -56,7 +56,7 @@ pub(super) const NOT_DRAWN: &[(&str, &str)] = &[
          ServiceHandle::add_plugin_with NodeBuilder::custom_arbiter",
         "another way to set a value that is drawn",
     ),
-    ("Call::pick Call::pick_many", "the closure runs once, so no rule for failover applies"),
+    ("Call::pick_many", "the closure does not run on failover, so no rule for that applies"),
     (
         "Call::agreed Agreed::success First::success Multicast::success \
          Quorum::success Quorum::and_among Rolling::pause Rolling::stop_on",

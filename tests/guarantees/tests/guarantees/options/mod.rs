@@ -41,6 +41,8 @@ pub(crate) enum Effect {
     Service(fn(Service, &Provider) -> Service),
     /// Applies to the client of each request.
     Client(fn(Options, &Caller, Ticket) -> Options),
+    /// Applies to the node of each provider, when it begins to serve.
+    Serving(fn(&nebula::Node, ProviderId)),
     HedgeAfter(Duration),
     MaxInFlight(usize),
     /// Selects the method that has these attributes.
@@ -85,6 +87,14 @@ impl Workload {
 }
 
 impl Provider {
+    pub(crate) fn prepare(&self, node: &nebula::Node) {
+        for effect in self.workload.effects() {
+            if let Effect::Serving(apply) = effect {
+                apply(node, self.id);
+            }
+        }
+    }
+
     /// Applies the options of the run to the operation's service.
     pub(crate) fn configure(&self, service: Service) -> Service {
         self.workload.effects().fold(service, |service, effect| match effect {

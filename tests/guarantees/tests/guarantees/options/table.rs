@@ -94,6 +94,22 @@ const ROUTING: &[DrawnOption] = &[
         })],
     ),
     routing("on", "Call::on", &[Client(|it, _, _| it.on(sel!(!@p4))), EXCLUDES_P4]).under(WITH_P4),
+    routing(
+        "labels",
+        "Call::on",
+        &[
+            Effect::Serving(hold_labels),
+            Client(|it, _, _| it.on(label("model", "llama"))),
+            EXCLUDES_P4,
+        ],
+    )
+    .under(WITH_P4),
+    routing(
+        "filter",
+        "Call::filter",
+        &[Client(|it, _, _| it.filter(|node| node.name() != "p4")), EXCLUDES_P4],
+    )
+    .under(WITH_P4),
     routing("to", "Call::to", &[Client(address), UNEVEN])
         .under("calm,crash,hangs,provider_crash,provider_hangs,provider_stall_*,zone_stall_*"),
     routing("near_only", "Call::near_only", &[Client(|it, _, _| it.near_only())]),
@@ -112,6 +128,8 @@ const ROUTING: &[DrawnOption] = &[
     )
     .via(DIRECT)
     .under(WITH_P4),
+    attribute("status_failover", "", &[Effect::Method(Method::Declining), EXCLUDES_P4])
+        .under(WITH_P4),
     attribute("api_spawn", "api::spawn", &[Effect::Method(Method::Spawned)]),
     attribute(
         "api_run_to_completion",
@@ -409,6 +427,20 @@ fn address(options: Options, caller: &Caller, ticket: Ticket) -> Options {
     let provider = caller.place_item(ticket);
     caller.workload.request(ticket, |request| request.route = Some(Route::Provider(provider)));
     options.to(format!("p{provider}"))
+}
+
+/// All providers but `p4` have the model, and all keep changing another label.
+fn hold_labels(node: &nebula::Node, provider: ProviderId) {
+    let model = node.label("model", if provider == 4 { "gemma" } else { "llama" }).unwrap();
+    node.extensions().insert(model);
+
+    let mesh = node.mesh().clone();
+    tokio::spawn(async move {
+        for turn in (0_u64..).take_while(|_| !mesh.is_draining()) {
+            let _held = mesh.label("turn", &turn.to_string()).unwrap();
+            tokio::time::sleep(ms(700)).await;
+        }
+    });
 }
 
 fn by_load() -> Score {

@@ -67,6 +67,9 @@ const load = (node) => {
   ];
 };
 
+// Each label as `key=value`.
+export const labelsOf = (node) => Object.entries(node.labels ?? {}).flatMap(([key, values]) => values.map((value) => `${key}=${value}`));
+
 export const nodeTable = (rows, options) => table({
   id: "nodes", rows, key: (node) => node.id, ...options,
   rowClass: (node) => (rank(node) === ORDER.indexOf("left") ? "old" : null),

@@ -6,7 +6,7 @@ import { h } from "../lib/dom.js";
 import { hubLeaves } from "../components/fleet.js";
 import { bytes, count, duration, latency, percent, rate } from "../lib/format.js";
 import { linkList, nameLink, nodeLink, serviceLink } from "../components/links.js";
-import { addressOf, stateBadge, successor } from "../components/nodes.js";
+import { addressOf, stateBadge, successor, labelsOf } from "../components/nodes.js";
 import { errorCount, failureCount, staleWarning, whenLoaded, facts, heading, loading, note, section, when } from "../components/parts.js";
 import { problemsAbout } from "../components/problems.js";
 import { rebaseAges, failureTable, incidentTable, instanceTable, methodTable, actorTable, voterTable } from "../components/tables.js";
@@ -36,6 +36,7 @@ const about = (node, report) => {
     report?.through && ["Reached through", nameLink(report.through)],
     ["Roles", node.roles.join(", ")],
     ["Tags", node.tags.join(", ")],
+    node.labels && ["Labels", labelsOf(node).map((label) => [h("span.tag", label), " "]), "wide"],
     ...metrics,
     ...Object.entries(node.gauges ?? {}).map(([name, value]) => [name, String(value)]),
     node.gauges_age_ms !== undefined && ["Age of gauges", duration(node.gauges_age_ms)],

@@ -5,7 +5,7 @@ import { h } from "../lib/dom.js";
 import { matchingLeaves } from "../components/fleet.js";
 import { count } from "../lib/format.js";
 import { allServices } from "../components/links.js";
-import { byAttention, nodeTable } from "../components/nodes.js";
+import { byAttention, labelsOf, nodeTable } from "../components/nodes.js";
 import { section } from "../components/parts.js";
 import { findingList } from "../components/problems.js";
 import { eventTable, failureTable, incidentTable, lockTable, methodTable, serviceTable, voterTable } from "../components/tables.js";
@@ -36,7 +36,7 @@ export const searchPage = (text) => {
     return byAttention(rows).sort((a, b) => isExact(b) - isExact(a));
   };
   const kinds = [
-    ["nodes", "Nodes", live.nodes, (one) => [one.name, one.state, one.tags, one.roles, one.address, one.machine, id(one)], (rows) => nodeTable(exactFirst(rows))],
+    ["nodes", "Nodes", live.nodes, (one) => [one.name, one.state, one.tags, labelsOf(one), one.roles, one.address, one.machine, id(one)], (rows) => nodeTable(exactFirst(rows))],
     ["services", "Services", services, (one) => [one.service, one.version, one.state], serviceTable],
     ["methods", "Methods", allMethods(data?.methods ?? [], services), (one) => [`${one.service}.${one.method}`], methodTable],
     ["work", "Work", data?.work, (one) => [one.name, one.kind, one.state], workTable],

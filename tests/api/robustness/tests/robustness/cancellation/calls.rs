@@ -274,6 +274,16 @@ pub(super) fn rows() -> Vec<Case> {
                 cut.next(async || cluster.report(db).await).await.unwrap();
             },
         ),
+        row("Mesh::labels_changed_since", async |w, cut| {
+            let (mesh, revision) = (w.web.mesh(), w.web.mesh().label_revision());
+            let change = async {
+                sleep(SECOND).await;
+                w.db.label("model", "llama").unwrap()
+            };
+            let (_held, ()) =
+                tokio::join!(change, cut.next(async || mesh.labels_changed_since(revision).await));
+            assert!(mesh.label_revision() > revision);
+        }),
         row("DiscoveryWatch::changed Events::next", async |w, cut| {
             let mut services = w.web.cluster().watch(|cluster| cluster.services());
             let mut events = w.web.events();
