@@ -116,6 +116,8 @@ pub(crate) const TWINS: &[&str] = &[
     "unary+idempotent/remote/provider_stall_2s/balance_by+few_calls_per_peer+no_tcp_links",
     "unary+cast/remote/zone_crash/node_routing+priority",
     "unary+stream/remote/drain_one/on+service_grace+wait_for_provider",
+    "unary+cast+stream/remote/provider_crash,restart_each/labels,filter",
+    "annotated/remote/provider_stall_2s,stop_one/status_failover",
     "cast/remote/provider_hangs/to+max_in_flight",
     "first+quorum/nested/provider_stall_2s/cancel_stragglers",
     "unary+cast/remote/provider_crash/near_only+version",
