@@ -236,12 +236,12 @@ fn hedge_does_not_exceed_a_share() {
 }
 
 #[test]
-fn only_the_deadline_limits_the_rejections_of_a_keyed_call() {
+fn only_the_deadline_limits_the_rejections_of_a_waiting_or_keyed_call() {
     let rejected = RetryInfo::from_error(&RpcError::Draining, Executed::No, true);
     let aborted = RetryInfo::from_error(&RpcError::Aborted, Executed::Unknown, true);
     let charged = RetryInfo { is_rejected: false, ..rejected };
     for (is_pinned, failed, expected) in [
-        (false, rejected, Some(32)),
+        (false, rejected, None),
         (true, rejected, None),
         (true, aborted, Some(32)),
         (true, charged, None),
