@@ -1,6 +1,7 @@
 //! Benchmarks of calls. See `bench/README.md`.
 
 mod calls;
+mod choice;
 mod idle;
 mod instructions;
 mod overload;
@@ -12,6 +13,7 @@ const USAGE: &str = "\
 use one of
   calls [--workloads ID,…] [--only CANDIDATE,…] [--rounds 11] [--slice MS]
         [--parts ID,…] [--targets] [--handlers] [--baseline PROGRAM] [--output FILE]
+  choice
   idle [--nodes 10] [--seconds 60] [--local-discovery] [--baseline PROGRAM]
   instructions [--only PREFIX,…] [--keep DIRECTORY] [--accept]
   overload [--only pool|cpu|inline] [--chart FILE]";
@@ -24,6 +26,7 @@ fn main() -> Result<(), Failure> {
         Some("calls") | None => calls::run(args),
         Some("server") => calls::roles::server(args),
         Some("client") => calls::roles::client(args),
+        Some("choice") => choice::run(),
         Some("idle") => idle::run(args),
         Some("idle-node") => idle::node(args),
         Some("instructions") => instructions::run(args),

@@ -11,7 +11,7 @@ use crate::recover::{self, CompileErrors, generated_span};
 use crate::syntax;
 use crate::syntax::generic_kind;
 
-const OPTIONS: &str = "key, keep_last, idempotent, deny_dropped_fields, to_leaves, \
+const OPTIONS: &str = "key, keep_last, idempotent, to_leaves, \
     from_leaves, own_keys, name, version, crate";
 /// The maximum length of an event name. Lower than for services, because nebula derives longer
 /// names from it.
@@ -26,7 +26,6 @@ struct EventArgs {
     key: Option<AttrOption>,
     keep_last: bool,
     idempotent: bool,
-    deny_dropped_fields: Option<Ident>,
     to_leaves: bool,
     /// The names of these options, for the spans of errors.
     from_leaves: Option<Ident>,
@@ -72,7 +71,6 @@ fn parse_args(tokens: TokenStream, errors: &mut CompileErrors) -> EventArgs {
             "key" => args.key = Some(option),
             "keep_last" => args.keep_last = option.flag(errors),
             "idempotent" => args.idempotent = option.flag(errors),
-            "deny_dropped_fields" => args.deny_dropped_fields = option.deny_dropped_fields(errors),
             "to_leaves" => args.to_leaves = option.flag(errors),
             "from_leaves" => args.from_leaves = option.flag(errors).then_some(option.name),
             "own_keys" => args.own_keys = option.flag(errors).then_some(option.name),
@@ -102,7 +100,6 @@ fn expand_impls(
     let version = args.version.unwrap_or(1);
     let keep_last = args.keep_last.then(|| quote!(.keep_last()));
     let idempotent = args.idempotent.then(|| quote!(.idempotent()));
-    let deny = args.deny_dropped_fields.as_ref().map(|deny| quote!(.#deny()));
     // Generated even if the key is invalid, because each use of the key would otherwise cause
     // another error. The trivially true bound prevents a second error about a missing `Serialize`,
     // because the compiler does not check `for<'a>` bounds here.
@@ -146,7 +143,7 @@ fn expand_impls(
             #[automatically_derived]
             #header {
                 const INFO: #krate::pubsub::EventInfo =
-                    #krate::pubsub::EventInfo::new(#name, #version) #key_field #keep_last #idempotent #deny #(#leaves)*;
+                    #krate::pubsub::EventInfo::new(#name, #version) #key_field #keep_last #idempotent #(#leaves)*;
                 type Key = #key;
                 fn key(&self) -> &#key {
                     &#key_expr

@@ -79,13 +79,6 @@ use proc_macro::TokenStream;
 ///   appear.
 /// - `max_extensions = 3`: how many times a handler may extend its call's deadline, for methods
 ///   that do not set their own; 0 disables extensions, and the maximum is 1000.
-/// - `deny_dropped_fields`: this program rejects arguments, replies and stream items in which one
-///   struct has a value in an unknown field and lacks a known field, as after a rename. By default
-///   that is only logged. A field that the sender omits with `skip_serializing_if` also counts as
-///   lacking, so such a struct cannot gain fields in a rolling update. Calls in JSON are not checked.
-/// - `deny_dropped_fields = "strict"`: also rejects any value that a struct with `flatten` ignores,
-///   because serde does not reveal all the fields that such a struct lacks. Every receiver must then
-///   know a new field of that struct before a sender sets it.
 /// - `transparent`: the client also implements the trait. Every `#[api]` method must then return a
 ///   `Result` whose error implements `From<CallError>`, as `anyhow::Error` and `io::Error` do.
 /// - `client = RemoteUsers`: the name of the client type, instead of `UsersClient`.
@@ -179,8 +172,6 @@ pub fn api(_: TokenStream, item: TokenStream) -> TokenStream {
 /// - `to_leaves`, `from_leaves`: leaves can subscribe to the events, or publish them.
 /// - `own_keys`: a leaf receives and publishes only the events whose string key is its name, or
 ///   starts with its name and `/`.
-/// - `deny_dropped_fields`: as for [`macro@service`]. A subscriber gets `Missed` instead of the
-///   event, and a group worker rejects it.
 /// - `idempotent`: the event may be delivered twice within a group, so that another worker can take
 ///   over when the first one fails.
 /// - `name = "orders"`: the wire name; defaults to the type's name. At most 100 bytes, without `/`,

@@ -245,18 +245,6 @@ impl AttrOption {
         self.parse_string("finish", parse, errors)
     }
 
-    /// The name of the descriptor builder method for this `deny_dropped_fields`.
-    pub(crate) fn deny_dropped_fields(&self, errors: &mut CompileErrors) -> Option<Ident> {
-        if self.value.is_none() {
-            return Some(format_ident!("deny_dropped_fields"));
-        }
-        let parse = |text: &LitStr| match text.value().as_str() {
-            "strict" => Ok(format_ident!("deny_dropped_fields_strictly")),
-            _ => Err("`deny_dropped_fields` must have no value, or `\"strict\"`"),
-        };
-        self.parse_string("strict", parse, errors)
-    }
-
     /// The name of the descriptor builder method that sets this flag, which is also the flag's
     /// name. Reports an error if the opposite flag was already set (`previous`).
     pub(crate) fn wait_flag(

@@ -77,7 +77,7 @@ pub(crate) fn type_to_string(ty: &Type) -> String {
     render(ty, " ")
 }
 
-/// The normalised signature from which the signature key is computed. It has no white space, so
+/// The normalised text of a signature. It has no white space, so
 /// that formatting has no effect.
 pub(crate) fn signature<'t>(args: impl Iterator<Item = &'t Type>, reply: &Type) -> String {
     let args = args.map(|ty| render(ty, "")).collect::<Vec<_>>();

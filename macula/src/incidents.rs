@@ -141,9 +141,6 @@ named_enum! {
     ReloadFailed = "reload_failed",
     /// Crashed nodes have left many writer ids in shared state. The detail is their number.
     AbandonedWriterIds = "abandoned_writer_ids",
-    /// A message of this method (such as `Stock.put`) or event had an unknown field, which was
-    /// dropped, while a missing field got its default. A renamed field loses its value that way.
-    DroppedField = "dropped_field",
     /// This node's cluster is [provisional](crate::Mesh::is_provisional).
     Provisional = "provisional",
     /// This node's `policy.toml` has denied an action. The subject names the node and the action.

@@ -186,7 +186,7 @@ pub mod __private {
     pub use nebula_codec::wire::{Malformed, Unencodable, Wire};
     #[cfg(feature = "json")]
     pub use nebula_schema::DeriveFn;
-    pub use nebula_util::fnv::{method_id, signature_key};
+    pub use nebula_util::fnv::method_id;
 
     #[cfg(feature = "actors")]
     pub use crate::actors::client::HasKey;
@@ -211,6 +211,7 @@ pub mod __private {
     pub use crate::contract::payload::args::Args;
     #[cfg(feature = "json")]
     pub use crate::contract::payload::json::schemas::DerivedSchemas;
+    pub use crate::contract::payload::method::method_info;
     pub use crate::contract::payload::method::{Error, Idempotent, Method, Service, Value};
     pub use crate::contract::payload::shape::{Shape, ShapeOf};
     pub use crate::contract::payload::streams::SentToMany;

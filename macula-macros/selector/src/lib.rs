@@ -6,7 +6,6 @@
 #![cfg_attr(not(test), warn(clippy::let_underscore_must_use, clippy::unused_result_ok))]
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
-mod labels;
 mod named;
 mod parse;
 mod selector;
@@ -14,9 +13,9 @@ mod serialize;
 pub mod topology;
 mod unknown;
 
-pub use labels::{HasLabel, has_labels, matches_labelled};
 pub use named::{matches_only_named, named_nodes};
 pub use parse::{SelectorFault, SelectorParseError, parse, parse_with_names};
+pub use selector::labels::{HasLabel, has_labels, matches_labelled};
 pub use selector::{
     Selector, SelectorExpr, expression, is_bare, label, node, quoted, rejecting_clause, short_name,
     tag,

@@ -21,7 +21,7 @@ use std::str::FromStr;
 
 use unicode_width::UnicodeWidthChar as _;
 
-use crate::labels::is_bare_in_key;
+use crate::selector::labels::is_bare_in_key;
 use crate::selector::{Selector, SelectorExpr, is_bare, node, tag};
 
 /// The maximum length of a selector, in bytes.

@@ -10,12 +10,14 @@
 
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
+pub(crate) mod labels;
+
 use std::collections::BTreeSet;
 use std::fmt;
 use std::ops::{BitAnd, BitOr, Not};
 use std::sync::Arc;
 
-use crate::labels::{HasLabel, matches_labelled, write_label};
+use self::labels::{HasLabel, matches_labelled, write_label};
 
 /// Chooses nodes by name, tag and label: `tag("gpu") & !node("backup") & label("model", "llama")`, or
 /// `&gpu !@backup model=llama` in the short form.

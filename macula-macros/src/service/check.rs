@@ -220,8 +220,9 @@ fn check_parameter_patterns(sig: &Signature, errors: &mut CompileErrors) {
             FnArg::Receiver(receiver) => (&receiver.attrs, None),
             FnArg::Typed(typed) => (&typed.attrs, Some(&*typed.pat)),
         };
+        // Those that remain are on `self`, or are too many.
         for attr in attrs.iter().filter(|attr| attr.path().is_ident("cfg")) {
-            errors.at(attr, "`#[cfg]` is not supported on parameters; put `#[cfg]` on the method");
+            errors.at(attr, "only arguments can have `#[cfg]`, with up to four conditions; put `#[cfg]` on the method");
         }
         match pat {
             None => {}

@@ -106,7 +106,7 @@ impl ApiMethod {
 }
 
 const SERVICE_OPTIONS: &str = "global, leaves, singleton, keyed, name, version, on, policy, timeout, max_extensions, max_concurrent, \
-                       queue, stragglers, wait_for_provider, no_wait, deny_dropped_fields, transparent, client, types, crate";
+                       queue, stragglers, wait_for_provider, no_wait, transparent, client, types, crate";
 const API_OPTIONS: &str = "idempotent, timeout, idle, max_extensions, max_concurrent, queue, on, policy, stragglers, \
                    wait_for_provider, no_wait, spawn, run_to_completion, name, version";
 
@@ -122,7 +122,6 @@ pub(crate) struct ServiceArgs {
     pub(crate) name: Option<LitStr>,
     pub(crate) version: Option<LitStr>,
     pub(crate) call_settings: CallSettings,
-    pub(crate) deny_dropped_fields: Option<Ident>,
     pub(crate) transparent: bool,
     pub(crate) client: Option<Ident>,
     pub(crate) types: Vec<Binding>,
@@ -176,7 +175,6 @@ pub(crate) fn parse_service_args(tokens: TokenStream, errors: &mut CompileErrors
             "keyed" => args.keyed = option.flag(errors).then(|| option.name.clone()),
             "name" => args.name = option.wire_name(errors),
             "version" => args.version = option.string_value("1.2.0", version_error, errors),
-            "deny_dropped_fields" => args.deny_dropped_fields = option.deny_dropped_fields(errors),
             "transparent" => args.transparent = option.flag(errors),
             "client" => args.client = option.type_name(errors),
             "types" => args.types = option.bindings(errors).unwrap_or_default(),

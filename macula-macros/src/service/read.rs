@@ -21,6 +21,7 @@ pub(crate) fn read_service(
     mut args: ServiceArgs,
     errors: &mut CompileErrors,
 ) -> ServiceTrait {
+    super::conditional::split_methods(&mut item);
     let concrete = ConcreteTypes::read(&item, std::mem::take(&mut args.types), errors);
     let can_generate = check::check_trait(&item, errors) && concrete.is_some();
     let concrete = concrete.unwrap_or_default();

@@ -69,6 +69,17 @@ const _: () = {
                 _ => __nebula::IntoStatus::shown(&__nebula::IntoStatus::status(self)),
             }
         }
+        fn fails_over(&self) -> ::core::primitive::bool {
+            match self {
+                Self::Stock { 0: __field } => {
+                    <CallError<StockError> as __nebula::IntoStatus>::fails_over(__field)
+                }
+                _ => false,
+            }
+        }
+        fn may_fail_over() -> ::core::primitive::bool {
+            <CallError<StockError> as __nebula::IntoStatus>::may_fail_over()
+        }
     }
     #[automatically_derived]
     impl ::core::convert::From<OrderError> for __nebula::Status {

@@ -2,7 +2,7 @@
 //!
 //! A `Some` whose content is itself null, such as `Some(None)`, is marked with tag 6, so that it is
 //! not decoded as `None`. Floats have 32 or 64 bits. Text and byte strings always have a definite
-//! length.
+//! length. Tag 7 and a byte string before a list or a map are an [annotation](crate::annotations).
 
 use serde::de::Unexpected;
 
@@ -37,6 +37,9 @@ pub(crate) const BIGNUM: u8 = 0xc2;
 pub(crate) const NEGATIVE_BIGNUM: u8 = 0xc3;
 /// The tag of a `Some` whose content is null.
 pub const SOME: u8 = 0xc6;
+
+/// The tag of an annotation.
+pub(crate) const ANNOTATION: u8 = 0xc7;
 
 /// Appends the head of a value: its major type, and its length or its number.
 #[inline]
@@ -136,12 +139,25 @@ pub(crate) fn take_inline<'de>(bytes: &mut &'de [u8]) -> Result<CborToken<'de>, 
         MAP => CborToken::Map(Some(number as usize)),
         TAG => match initial_byte {
             SOME => CborToken::Some,
+            ANNOTATION => take_annotated(bytes)?,
             BIGNUM => CborToken::Big(take_bignum(bytes)?),
             NEGATIVE_BIGNUM => CborToken::BigNegative(take_bignum(bytes)?),
             _ => return Err(invalid_initial_byte(initial_byte)),
         },
         _ => return Err(invalid_initial_byte(initial_byte)),
     })
+}
+
+/// Skips the content of an annotation, and decodes the head that follows it.
+#[cold]
+fn take_annotated<'de>(bytes: &mut &'de [u8]) -> Result<CborToken<'de>, ReadError> {
+    let invalid = || ReadError::new("invalid annotation");
+    let length = try_take_head(BYTES, bytes).ok_or_else(invalid)?;
+    take_slice(bytes, length)?;
+    bytes.first().filter(|head| matches!(*head >> 5, ARRAY | MAP)).ok_or_else(invalid)?;
+
+    crate::suspect::mark();
+    take(bytes)
 }
 
 /// Decodes the number or the definite length in a head of this major type. Returns `None`, and

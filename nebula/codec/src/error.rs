@@ -47,8 +47,19 @@ impl ReadError {
         self.0.is_type_mismatch
     }
 
+    /// Whether the reason is none of those with which serde rejects a value of another kind.
+    pub(crate) fn is_custom(&self) -> bool {
+        !self.0.is_type_mismatch && !self.0.reason.starts_with("invalid ")
+    }
+
     pub(crate) fn is_unknown_field(&self) -> bool {
         self.0.reason.starts_with(UNKNOWN_FIELD)
+    }
+
+    /// The names that serde quotes if a variant is unknown, after the unknown one.
+    pub(crate) fn expected_variants(&self) -> impl Iterator<Item = &str> {
+        let names = self.0.reason.strip_prefix("unknown variant").unwrap_or_default();
+        names.split('`').skip(3).step_by(2)
     }
 
     /// Unexpected end of input.

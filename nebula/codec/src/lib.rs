@@ -5,7 +5,7 @@
 //!   can compare.
 //! - [`Format::Cbor`]: self-describing, with field and variant names, for all other programs. The
 //!   compatibility rules of serde apply: unknown fields are ignored, and missing fields get their
-//!   defaults.
+//!   defaults. A [message](wire::decode_message) is rejected if that loses a value.
 //!
 //! One `ValueWriter` writes both formats, and one
 //! `ValueReader` reads them, so that each type of an application is compiled
@@ -16,15 +16,18 @@
 
 #![cfg_attr(not(test), warn(clippy::let_underscore_must_use, clippy::unused_result_ok))]
 
+pub mod annotations;
 mod buffers;
 pub mod cbor;
-pub mod dropped_fields;
+mod dropped_fields;
 mod error;
 pub mod keys;
+mod omitted_values;
 pub mod read;
 pub mod shape;
 pub mod shared_body;
 pub mod size_limit;
+mod suspect;
 pub mod text;
 mod varint;
 pub mod vectored;
@@ -35,9 +38,11 @@ use std::any::Any;
 use std::mem::ManuallyDrop;
 
 /// The maximum nesting depth of values. Each struct, list, map, variant with content, `Some` and
-/// newtype counts as one level. In an unoptimized build, a 1 KiB struct needs 8 KiB of stack per
-/// level, and a Tokio thread has 2 MiB.
-pub(crate) const MAX_DEPTH: usize = 128;
+/// newtype counts as one level. prost accepts 100 nested messages, and each takes up to three.
+pub(crate) const MAX_DEPTH: usize = 320;
+/// The depth that fits on any stack: in an unoptimized build, a 1 KiB struct needs 8 KiB per level,
+/// and a Tokio thread has 2 MiB. Below it, the reader checks how much it has used.
+pub(crate) const SAFE_DEPTH: usize = 128;
 
 /// The format of a value.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]

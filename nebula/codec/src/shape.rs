@@ -5,7 +5,7 @@
 //! make serialization and deserialization asymmetric.
 //!
 //! The hash covers the names, the order and the kinds of all fields and variants, recursively. It
-//! does not cover the names of types.
+//! covers the names of types only in a tuple whose fields could be mistaken for each other.
 
 mod short_tuples;
 mod unread_fields;
@@ -13,15 +13,17 @@ mod unread_fields;
 use std::any::type_name;
 use std::collections::BTreeSet;
 
+use nebula_util::fnv::fnv1a;
 use nebula_util::probing;
 
-use crate::Format;
+use crate::cbor::CborToken;
 use crate::read::probe::{FirstSample, TypeProbe};
 use crate::read::{ValueReader, read_next, take};
 use crate::shape::short_tuples::ShortTuples;
 use crate::shape::unread_fields::UnknownFields;
-use crate::wire::{Wire, encode};
-use crate::write::{WriteError, write};
+use crate::wire::{Wire, encode, encode_message};
+use crate::write::{WriteError, write, write_tuple_annotations};
+use crate::{Format, annotations};
 
 const MAX_PASSES: usize = 1_000;
 /// The number of random values to round-trip once the shape is known. Needed because a tuple can
@@ -45,10 +47,12 @@ pub fn shape_of<T: Wire>() -> Result<u64, ShapeError> {
     let probe = move || {
         let mut unknown = UnknownFields::default();
         let mut tuples = ShortTuples::default();
+        let mut tuple_types = Vec::new();
         let check_sample: &mut SampleCheckFn<'_> = &mut |reader| {
             let value = read_next::<T>(reader).ok()?;
             let mut named = Vec::new();
-            if write(&value, Format::Cbor, &mut named).is_ok() {
+            if write_tuple_annotations(&value, &mut named).is_ok() {
+                add_tuple_types(&named, &mut tuple_types);
                 unknown.add(&named, |sample| drop(take::<T>(sample, Format::Cbor)));
                 let check =
                     |sample: &[u8]| Some(round_trip(&take::<T>(sample, Format::Cbor).ok()?.0));
@@ -61,15 +65,29 @@ pub fn shape_of<T: Wire>() -> Result<u64, ShapeError> {
         let (hash, probe) = find_shape(name, FirstSample::Zero, check_sample)?;
         let is_symmetric =
             random_values_round_trip(probe, check_sample) && !unknown.has_unread_field();
-        is_symmetric.then_some(hash).ok_or(asymmetric(name))
+        is_symmetric.then_some(fnv1a(hash, &tuple_types)).ok_or(asymmetric(name))
     };
     probing::isolate(name, probe)
         .unwrap_or_else(|| Err(ShapeError::Unknown(format!("{name} panics on a sample"))))
 }
 
-/// Returns CBOR-encoded values of `T`, covering as many of its forms as can be found.
+fn add_tuple_types(sample: &[u8], types: &mut Vec<u8>) {
+    for (token, tuple) in annotations::annotated(sample) {
+        if matches!(token, CborToken::Array(_)) {
+            types.extend(annotations::of(tuple));
+        }
+    }
+}
+
+/// Returns messages of `T` in CBOR, covering as many of its forms as can be found. Each field that
+/// `skip_serializing_if` can omit is likely to be omitted in one of them.
 pub fn samples_of<T: Wire>() -> Vec<Vec<u8>> {
-    find_samples::<T>(FirstSample::Zero).0
+    let mut all = Vec::new();
+    // A renamed field shows only if its value is not its default.
+    for first_sample in [FirstSample::Zero, FirstSample::Nonzero] {
+        all.extend(find_samples::<T>(first_sample, encode_message).0);
+    }
+    all
 }
 
 /// The names of the fields or variants of each struct or enum in a type, including aliases.
@@ -78,24 +96,57 @@ pub type Names = BTreeSet<&'static [&'static str]>;
 /// Like [`samples_of`], with values that are not zero or empty, so that `skip_serializing_if` rarely
 /// omits them. If they cover the whole type, also returns its names.
 pub fn filled_samples_of<T: Wire>() -> (Vec<Vec<u8>>, Option<Names>) {
-    let (samples, probe) = find_samples::<T>(FirstSample::Nonzero);
+    let (samples, probe) = find_samples::<T>(FirstSample::Nonzero, encode);
     (samples, probe.map(|probe| probe.names().collect()))
 }
 
-fn find_samples<T: Wire>(first_sample: FirstSample) -> (Vec<Vec<u8>>, Option<Box<TypeProbe>>) {
+type EncodeFn<T> = fn(&T, Format, &mut Vec<u8>) -> Result<(), crate::wire::Unencodable>;
+
+fn find_samples<T: Wire>(
+    first_sample: FirstSample,
+    encode: EncodeFn<T>,
+) -> (Vec<Vec<u8>>, Option<Box<TypeProbe>>) {
     let probe = move || {
-        let mut samples = Vec::new();
-        // Even if the shape cannot be determined, some samples have been found.
-        let shape = find_shape(type_name::<T>(), first_sample, &mut |reader| {
+        collect_samples(type_name::<T>(), first_sample, &|reader| {
             let mut sample = Vec::new();
-            if encode(&read_next::<T>(reader).ok()?, Format::Cbor, &mut sample).is_ok() {
-                samples.push(sample);
-            }
-            Some(RoundTripResult::Same)
-        });
-        (samples, shape.ok().map(|(_, probe)| probe))
+            let is_encoded =
+                encode(&read_next::<T>(reader).ok()?, Format::Cbor, &mut sample).is_ok();
+            Some(is_encoded.then_some(sample))
+        })
     };
     probing::isolate(type_name::<T>(), probe).unwrap_or_default()
+}
+
+/// Decodes a value and encodes it. The outer `None` means that the type rejects the samples.
+type SampleFn<'f> = dyn Fn(&mut ValueReader<'static>) -> Option<Option<Vec<u8>>> + 'f;
+
+fn collect_samples(
+    name: &'static str,
+    first_sample: FirstSample,
+    sample: &SampleFn<'_>,
+) -> (Vec<Vec<u8>>, Option<Box<TypeProbe>>) {
+    // Even if the shape cannot be determined, some samples have been found.
+    let mut samples = Vec::new();
+    let shape = find_shape(name, first_sample, &mut |reader| {
+        samples.extend(sample(reader)?);
+        Some(RoundTripResult::Same)
+    });
+    let Ok((_, mut probe)) = shape else { return (samples, None) };
+
+    // So far, no option or list is empty, so a type has had little to omit.
+    let mut omitted = BTreeSet::new();
+    let mut add_if_it_omits = |reader: &mut ValueReader<'static>| {
+        let sample = sample(reader)??;
+        let known = omitted.len();
+        omitted.extend(annotations::all_omitted(&sample));
+        samples.extend((omitted.len() > known).then_some(sample));
+        Some(RoundTripResult::Same)
+    };
+    probe.randomize();
+    let passes = if first_sample == FirstSample::Zero { RANDOM_ROUND_TRIPS } else { 0 };
+    let probe =
+        (0..passes).try_fold(probe, |probe, _| Some(run_pass(probe, &mut add_if_it_omits)?.0));
+    (samples, probe)
 }
 
 /// The result of round-tripping a value in the positional format.

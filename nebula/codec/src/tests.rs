@@ -1,3 +1,4 @@
+mod changed_types;
 mod fast_paths;
 mod generated;
 mod shapes;
@@ -233,10 +234,30 @@ struct Large {
 fn deepest_allowed_value_is_decoded_without_a_stack_overflow() {
     let large = |inner| Large { numbers: [[7; 16]; 8], inner };
     // Each level consists of a struct and an option, and contains lists.
-    let levels = MAX_DEPTH / 2 - 2;
-    let deepest = (0..levels).fold(large(None), |inner, _| large(Some(Box::new(inner))));
+    let nested = |depth| (2..depth / 2).fold(large(None), |inner, _| large(Some(Box::new(inner))));
     for format in [Format::Postcard, Format::Cbor] {
-        assert!(take::<Large>(&written(&deepest, format), format).is_ok());
+        assert!(take::<Large>(&written(&nested(crate::SAFE_DEPTH), format), format).is_ok());
+
+        // An optimized build has enough stack.
+        let error = take::<Large>(&written(&nested(MAX_DEPTH), format), format).err();
+        assert!(error.is_none_or(|error| error.to_string().contains("the size of its types")));
+    }
+}
+
+#[test]
+fn messages_can_be_nested_as_deeply_as_prost_allows() {
+    #[derive(Deserialize, Serialize)]
+    struct Filter {
+        kind: Option<Kind>,
+    }
+    #[derive(Deserialize, Serialize)]
+    enum Kind {
+        Not(Box<Filter>),
+    }
+    let not = |inner| Filter { kind: Some(Kind::Not(Box::new(inner))) };
+    let filter = (0..100).fold(Filter { kind: None }, |inner, _| not(inner));
+    for format in [Format::Postcard, Format::Cbor] {
+        assert!(take::<Filter>(&written(&filter, format), format).is_ok());
     }
 }
 
@@ -276,7 +297,7 @@ fn value_is_rejected_when_nested_too_deeply() {
         let bytes = written(&deepest, format);
         assert_eq!(take::<Nested>(&bytes, format), Ok((nested(MAX_DEPTH / 2 - 1), &[][..])));
         let error = write(&deeper, format, &mut Vec::new()).unwrap_err();
-        assert!(error.to_string().contains("deeper than 128 levels"), "{error}");
+        assert!(error.to_string().contains("deeper than 320 levels"), "{error}");
     }
     for bytes in [vec![1; 1_000_000], [vec![0x81; 1_000_000], vec![0x80]].concat()] {
         for format in [Format::Postcard, Format::Cbor] {

@@ -19,7 +19,7 @@ use serde::de::DeserializeOwned;
 pub use crate::buffers::encode_to_bytes;
 use crate::cbor::{self, put_head};
 use crate::read::{self, ReadError};
-use crate::write::{WriteError, write};
+use crate::write::{Omitted, WriteError, write, write_annotated};
 use crate::{Format, dropped_fields, shared_body, size_limit, varint, vectored};
 
 /// A value that can be an argument, a reply or an error of a service method: owned, sendable, and
@@ -49,6 +49,15 @@ impl Malformed {
     /// Whether this is a type mismatch, as opposed to an invalid value of the expected type.
     pub fn is_other_type(&self) -> bool {
         self.is_other_type
+    }
+
+    /// The field that a struct with `deny_unknown_fields` has rejected.
+    pub fn unknown_field(&self) -> Option<&str> {
+        self.reason.split_once("unknown field `")?.1.strip_suffix('`')
+    }
+
+    fn other_type(reason: impl ToString) -> Self {
+        Self { reason: reason.to_string(), is_other_type: true }
     }
 
     /// Creates an error with this reason.
@@ -160,6 +169,41 @@ pub fn encode<T: Serialize + 'static>(
     Ok(write(value, format, out).inspect_err(|_| out.truncate(start))?)
 }
 
+/// Like [`encode`], for a program whose type may differ: CBOR has [annotations](crate::annotations).
+/// Equal values may then have different bytes, so a message is no key.
+#[inline]
+pub fn encode_message<T: Wire>(
+    value: &T,
+    format: Format,
+    out: &mut Vec<u8>,
+) -> Result<(), Unencodable> {
+    if format == Format::Postcard || is_byte_string::<T>() {
+        return encode(value, format, out);
+    }
+    let start = out.len();
+    Ok(write_annotated(value, Omitted::Absent, out).inspect_err(|_| out.truncate(start))?)
+}
+
+/// Like [`decode`], but rejects a message of which the type would lose a value.
+#[inline]
+pub fn decode_message<T: Wire>(bytes: &[u8], format: Format) -> Result<T, Malformed> {
+    let value = decode(bytes, format)?;
+    if format == Format::Cbor {
+        dropped_fields::check(&value, bytes).map_err(Malformed::other_type)?;
+    }
+    Ok(value)
+}
+
+/// Returns the message that replaces `stored` by `new` and keeps its unknown fields, unless it has none.
+///
+/// # Errors
+///
+/// `T` cannot read `stored`, or a field would be erased.
+pub fn replace_message<T: Wire>(stored: &[u8], new: &T) -> Result<Option<Vec<u8>>, Malformed> {
+    let old = decode_message(stored, Format::Cbor)?;
+    dropped_fields::carried::replace(stored, &old, new).map_err(Malformed::of)
+}
+
 /// Appends the length prefix of a byte string.
 #[inline]
 pub fn put_byte_string_head(length: usize, format: Format, out: &mut Vec<u8>) {
@@ -176,9 +220,6 @@ pub fn decode<T: DeserializeOwned + Serialize + 'static>(
 ) -> Result<T, Malformed> {
     let (value, rest) = take(bytes, format)?;
     expect_end(rest)?;
-    if format == Format::Cbor {
-        dropped_fields::check(&value, bytes);
-    }
     Ok(value)
 }
 
@@ -228,7 +269,7 @@ pub fn encode_result<T: Wire, E: Wire>(
     };
     let start = out.len();
     out.extend_from_slice(result_tag(true, format));
-    encode(value, format, out).inspect_err(|_| out.truncate(start))
+    encode_message(value, format, out).inspect_err(|_| out.truncate(start))
 }
 
 /// Encodes the `Err` of a `Result`.
@@ -239,7 +280,7 @@ pub fn encode_error<E: Wire>(
 ) -> Result<(), Unencodable> {
     let start = out.len();
     out.extend_from_slice(result_tag(false, format));
-    encode(error, format, out).inspect_err(|_| out.truncate(start))
+    encode_message(error, format, out).inspect_err(|_| out.truncate(start))
 }
 
 /// Returns samples of `Result`s with these contents.
@@ -256,8 +297,8 @@ pub fn decode_result<T: Wire, E: Wire>(
     format: Format,
 ) -> Result<Result<T, E>, Malformed> {
     Ok(match split_result(bytes, format)? {
-        Ok(value) => Ok(decode(value, format)?),
-        Err(error) => Err(decode(error, format)?),
+        Ok(value) => Ok(decode_message(value, format)?),
+        Err(error) => Err(decode_message(error, format)?),
     })
 }
 
@@ -268,7 +309,7 @@ pub fn split_result(bytes: &[u8], format: Format) -> Result<Result<&[u8], &[u8]>
     }
     match bytes.strip_prefix(result_tag(false, format)) {
         Some(error) => Ok(Err(error)),
-        None => Err(Malformed::of("invalid `Result`: expected `Ok` or `Err`")),
+        None => Err(Malformed::other_type("invalid `Result`: expected `Ok` or `Err`")),
     }
 }
 

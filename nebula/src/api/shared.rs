@@ -46,8 +46,8 @@
 //! `insert` overwrites them all, and its `remove` deletes them all**. Populate a new field of a key
 //! only after all nodes are upgraded.
 //!
-//! A node skips values that it cannot decode, and logs a warning. It drops unknown fields when it
-//! writes a value back, unless the type has a catch-all such as
-//! `#[serde(flatten)] extra: BTreeMap<String, serde_json::Value>`.
+//! A value that a node cannot read is an [error](SharedError::OtherType). A write keeps the fields that its
+//! node does not know, as long as their struct stays in its field, under its key, or unchanged in its list.
+//! It stores the known fields as its type has read them, so an `f32` rounds an `f64` for all nodes.
 
 pub use crate::state::*;

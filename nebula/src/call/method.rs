@@ -3,13 +3,11 @@
 use std::any::TypeId;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use nebula_util::fnv::method_id;
 use serde::{Deserialize, Serialize};
 
+use crate::contract::info::signature::Signature;
 use crate::contract::info::{MethodInfo, ServiceInfo};
-use crate::contract::payload::args::{complete_args, omit_trailing_args};
-use crate::contract::payload::codec::CallCodec;
 use crate::contract::payload::method::{Method, Service};
 use crate::serve::served::ServedService;
 use crate::serve::slot::{ServedServiceRef, ServiceSlot};
@@ -202,32 +200,33 @@ impl CalledMethod {
     }
 }
 
-/// The key of a method's signature, and then its [shorter keys](MethodInfo::shorter_keys).
+/// The key of a method's signature, and then its [shorter keys](MethodInfo::shorter_keys). 0.1 has
+/// stored the [spellings](MethodInfo::spelling) of those signatures instead.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct StoredSignature(pub(super) Vec<u64>);
 
 impl StoredSignature {
-    pub(crate) fn key(&self) -> [u8; 8] {
-        self.0.first().copied().unwrap_or_default().to_be_bytes()
+    /// Without a key, the call goes to any provider, which then checks the spellings.
+    pub(crate) fn key(&self) -> Option<[u8; 8]> {
+        self.0
+            .first()
+            .map(|key| key.to_be_bytes())
+            .filter(|key| Signature::from_key(*key).is_some())
+    }
+
+    pub(crate) fn spellings(&self) -> &[u64] {
+        // A method has at most eight arguments.
+        if self.key().is_some() { &[] } else { &self.0[..self.0.len().min(9)] }
     }
 
     pub(crate) fn shorter_keys(&self) -> impl Iterator<Item = [u8; 8]> {
-        self.0.iter().skip(1).map(|key| key.to_be_bytes())
+        self.0.iter().skip(1).filter(|_| self.key().is_some()).map(|key| key.to_be_bytes())
     }
 
     /// Whether the signatures differ at most in trailing optional arguments.
     pub(crate) fn is_compatible_with(&self, method: &MethodInfo) -> bool {
+        let Some(key) = self.key() else { return method.accepts_spellings(&self.0) };
         self.0.contains(&u64::from_be_bytes(method.key()))
-            || method.shorter_keys().any(|key| key == self.key())
-    }
-
-    /// Adds or leaves out optional arguments for a method of this process.
-    pub(crate) fn args_for(&self, method: &MethodInfo, args: Bytes) -> Result<Bytes, String> {
-        match self.shorter_keys().position(|key| key == method.key()) {
-            // If a trailing argument is not `None`, it is kept, and the decoding error names it.
-            Some(at) => Ok(omit_trailing_args(at + 1, &args).unwrap_or(args)),
-            None => complete_args(method, self.key(), CallCodec::Cbor, args)
-                .map_err(|error| error.to_string()),
-        }
+            || method.shorter_keys().any(|shorter| shorter == key)
     }
 }

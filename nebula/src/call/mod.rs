@@ -104,6 +104,6 @@ pub use crate::call::unicast::future::Unicast;
 pub use crate::cluster::logic::snapshot::Path;
 pub use crate::contract::context::trace::{BadTraceContext, TraceContext};
 pub use crate::contract::info::Stragglers;
-pub use crate::contract::info::method::SignatureKey;
+pub use crate::contract::info::signature::SignatureKey;
 pub use crate::contract::payload::method::Idempotent;
 pub use crate::contract::wire_keys::KEY_HEADER;

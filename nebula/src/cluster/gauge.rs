@@ -96,11 +96,13 @@ pub enum GaugeError {
 
 impl_into_error!(GaugeError);
 
+type NamedGauge = (Box<str>, Gauge);
+
 /// The gauges of the local node.
 #[derive(Debug, Default)]
 pub(crate) struct GaugeRegistry {
     /// In the order of their claims to a slot. `None` until the first gauge is created.
-    gauges: Mutex<Option<Vec<(Box<str>, Gauge)>>>,
+    gauges: Mutex<Option<Vec<NamedGauge>>>,
     /// Lets `publish` start once there is a gauge.
     created: Notify,
 }

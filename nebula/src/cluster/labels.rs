@@ -6,6 +6,8 @@ use macula_selector::{has_labels, matches_labelled, rejecting_clause};
 
 use super::Selector;
 
+pub(crate) const NOT_ARRIVED: &str = "has labels that have not arrived yet";
+
 /// Whether the selector matches a node. `None` if that depends on labels that have not arrived.
 pub(crate) fn selects(mesh: &Mesh, selector: &Selector, record: &NodeRecord) -> Option<bool> {
     let NodeRecord { name, tags, .. } = record;
@@ -27,7 +29,7 @@ pub(crate) fn exclusion_reason(
     record: &NodeRecord,
 ) -> Option<String> {
     if selects(mesh, selector, record).is_none() {
-        return Some("has labels that have not arrived yet".to_owned());
+        return Some(NOT_ARRIVED.to_owned());
     }
     let labels = mesh.labels(&record.node).unwrap_or_default();
     rejecting_clause(selector, &record.name, &record.tags, &lookup(&labels))

@@ -403,7 +403,9 @@ pub(crate) fn node_facts(
     let mut facts = NodeFacts::new(record.node, record.name.clone());
     facts.is_self = record.node == mesh.id();
     facts.tags = record.tags.clone();
-    facts.labels = mesh.labels(&record.node).unwrap_or_default();
+    let labels = mesh.labels(&record.node);
+    facts.awaits_labels = labels.is_none() && record.optional.label_set.is_some();
+    facts.labels = labels.unwrap_or_default();
     facts.addr = record.addr();
     facts.needs_relay = record.needs_relay();
     facts.is_relay = record.is_relay();

@@ -29,7 +29,7 @@
 //!   or `take_hook` blocks, and while it does, a real panic hangs too.
 //!
 //! With `NEBULA_PROBING=0`, all calls send field names, which is slower, and have no schemas. The
-//! check for renamed fields still decodes edited copies of a received value.
+//! check for lost values still decodes edited copies of a received value.
 //!
 //! # Supported types
 //!
@@ -39,7 +39,8 @@
 //!
 //! | value | result |
 //! |---|---|
-//! | a value that is nested more than 128 levels deep; each struct, list, `Some` and non-unit variant adds a level | an error before sending; for a reply, after the method has run |
+//! | a value that is nested more than 320 levels deep; each struct, list, `Some` and non-unit variant adds a level | an error before sending; for a reply, after the method has run |
+//! | a value below 128 levels that is inside `untagged`, `tag`, `flatten` or a `Value`, or whose types need over 1 MiB of stack | rejected |
 //! | a value whose `Serialize` is lossy, such as an IPv6 address with a scope | arrives without the omitted part |
 //! | an integer wider than 64 bits or a `RawValue`, inside `untagged`, `tag` or `flatten` | rejected |
 //! | NaN or infinity in the reply to a call by name | an error, because JSON cannot represent them |
@@ -65,7 +66,7 @@ pub struct CodecError {
 }
 
 impl CodecError {
-    fn new(reason: String) -> Self {
+    pub(crate) fn new(reason: String) -> Self {
         Self { reason, needs_names: false, is_too_deep: false }
     }
 
@@ -88,7 +89,7 @@ impl_into_error!(CodecError);
 ///
 /// # Errors
 ///
-/// Fails if the value's `Serialize` fails or panics, if the value nests deeper than 128 levels, or
+/// Fails if the value's `Serialize` fails or panics, if the value nests deeper than 320 levels, or
 /// if the format cannot represent it.
 pub fn encode<T: Wire>(value: &T, format: Format) -> Result<Bytes, CodecError> {
     wire::encode_to_bytes(|out| encode_into(value, format, out))
@@ -144,11 +145,35 @@ pub(crate) fn encode_at_most<T: Wire>(
     limit: usize,
     out: &mut Vec<u8>,
 ) -> Result<usize, CodecError> {
+    write_at_most(limit, out, |out| wire::encode(value, format, out))
+}
+
+/// Like [`encode_at_most`], for a value that a program with another type may read.
+#[cfg(any(feature = "events", feature = "shared-state"))]
+pub(crate) fn encode_message<T: Wire>(
+    value: &T,
+    format: Format,
+    limit: usize,
+    out: &mut Vec<u8>,
+) -> Result<usize, CodecError> {
+    write_at_most(limit, out, |out| wire::encode_message(value, format, out))
+}
+
+/// Like [`decode`], but rejects a message of which `T` would lose a value.
+#[cfg(any(feature = "events", feature = "shared-state"))]
+pub(crate) fn decode_message<T: Wire>(bytes: &[u8], format: Format) -> Result<T, String> {
+    catch_panic(|| wire::decode_message(bytes, format))
+}
+
+fn write_at_most(
+    limit: usize,
+    out: &mut Vec<u8>,
+    write: impl FnOnce(&mut Vec<u8>) -> Result<(), wire::Unencodable>,
+) -> Result<usize, CodecError> {
     let mut flags = (false, false);
     let (encoded, discarded) = count_discarded(limit.saturating_add(out.len()), || {
         catch_panic(|| {
-            wire::encode(value, format, out)
-                .inspect_err(|error| flags = (error.needs_names(), error.is_too_deep()))
+            write(out).inspect_err(|error| flags = (error.needs_names(), error.is_too_deep()))
         })
     });
     let (needs_names, is_too_deep) = flags;

@@ -32,6 +32,7 @@ tags! {
     22 => LoadReport,
     23 => KeepDeadline,
     24 => InheritedDeadline,
+    25 => Spelling,
     28 => Stored,
     29 => JobAttempt,
     30 => JobDecision,
@@ -107,6 +108,11 @@ pub(crate) struct KeepDeadline;
 #[derive(Deserialize, Serialize)]
 pub(crate) struct InheritedDeadline;
 
+/// The types key of a caller that sends field names before it has checked the provider's replies, or its
+/// [spelling](crate::contract::info::MethodInfo::spelling) if it has no such key.
+#[derive(Deserialize, Serialize)]
+pub(crate) struct Spelling(pub(crate) u64);
+
 // Stored calls and jobs
 
 /// Marks a [stored call](crate::call::StoredCall).
@@ -114,6 +120,8 @@ pub(crate) struct InheritedDeadline;
 pub(crate) struct Stored {
     /// The timeout that the provider restarts when it admits the call.
     pub(crate) restarted_timeout: Option<Duration>,
+    /// Up to nine spellings of a call that 0.1 has stored, and that has no signature key.
+    pub(crate) spellings: Vec<u64>,
 }
 
 /// The background job for which a call is made.
@@ -276,7 +284,11 @@ pub(crate) mod tests {
             headers.set_field(&KeepDeadline),
             headers.set_field(&InheritedDeadline),
             headers.set_field(&CastTerms { timeout_ms: !0, extensions: !0, flow: !0, window: !0 }),
-            headers.set_field(&Stored { restarted_timeout: Some(Duration::MAX) }),
+            headers.set_field(&Stored {
+                restarted_timeout: Some(Duration::MAX),
+                spellings: vec![u64::MAX; 9],
+            }),
+            headers.set_field(&Spelling(u64::MAX)),
             headers.set_field(&JobAttempt { id: i64::MIN, attempt: !0, max_attempts: !0 }),
             headers.set_field(&WaitingActors(vec![u64::MAX; WaitingActors::MAX])),
             headers.set_field(&HiddenName(name())),

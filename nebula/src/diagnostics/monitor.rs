@@ -111,7 +111,6 @@ impl NodeMonitor {
         if let Some(node) = self.node() {
             self.exclusion.update(&node);
             record_local_incidents(&node);
-            node.server().dropped_fields.record_incidents(mesh);
             self.departures.repair(mesh);
         }
     }

@@ -4,12 +4,7 @@ use std::any::Any;
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use nebula_codec::Format;
-use nebula_codec::dropped_fields::strict_if;
 use nebula_codec::wire::Wire;
-
-use crate::contract::codec;
-use crate::contract::payload::dropped_fields::DroppedFieldLog;
 
 /// A type whose values can be published: see [the module](crate::pubsub). Implement it with
 /// [`#[event]`](macro@nebula::event).
@@ -32,22 +27,6 @@ pub trait Event: Wire + Sync {
     #[doc(hidden)]
     fn derived_schema() -> Option<nebula_schema::DeriveFn> {
         None
-    }
-}
-
-/// Decodes an event from another node. CBOR has field names and may come from a different version
-/// of the type, so `log` checks it for fields that the local type drops.
-pub(super) fn decode<E: Event>(
-    bytes: &[u8],
-    format: Format,
-    log: &DroppedFieldLog,
-) -> Result<E, String> {
-    let decode = || codec::decode(bytes, format).map_err(|error| error.to_string());
-    match format {
-        Format::Postcard => decode(),
-        Format::Cbor => log.check(&[E::INFO.name], E::INFO.deny_dropped_fields, || {
-            strict_if(E::INFO.is_flatten_strict, decode)
-        }),
     }
 }
 
@@ -76,9 +55,6 @@ pub struct EventInfo {
     pub(super) to_leaves: bool,
     pub(super) from_leaves: bool,
     pub(super) own_keys: bool,
-    pub(crate) deny_dropped_fields: bool,
-    /// Set by `deny_dropped_fields_strictly`.
-    pub(crate) is_flatten_strict: bool,
 }
 
 impl EventInfo {
@@ -93,8 +69,6 @@ impl EventInfo {
             to_leaves: false,
             from_leaves: false,
             own_keys: false,
-            deny_dropped_fields: false,
-            is_flatten_strict: false,
         }
     }
 
@@ -137,20 +111,6 @@ impl EventInfo {
     pub const fn own_keys<K: TextKey>(mut self) -> Self {
         self.own_keys = true;
         self
-    }
-
-    /// Treats an event as undecodable if it has an unknown field and lacks a known one in the same
-    /// struct, as after a rename.
-    pub const fn deny_dropped_fields(mut self) -> Self {
-        self.deny_dropped_fields = true;
-        self
-    }
-
-    /// Also rejects any value that a struct with `flatten` ignores.
-    #[doc(hidden)]
-    pub const fn deny_dropped_fields_strictly(mut self) -> Self {
-        self.is_flatten_strict = true;
-        self.deny_dropped_fields()
     }
 
     /// The name of the service that subscribing nodes run for this event type: `event:Message`, or

@@ -23,7 +23,7 @@ use tokio::sync::watch;
 
 use crate::contract::error::impl_into_error;
 use crate::contract::info::ServiceInfo;
-use crate::contract::info::method::SignatureKey;
+use crate::contract::info::signature::SignatureKey;
 use crate::contract::wire_keys::MODULE_METADATA;
 
 /// An instance of a service on one node, as announced by that node.

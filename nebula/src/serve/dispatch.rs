@@ -53,6 +53,7 @@ impl<P, S: Service> Described<S> for P {
     message = "`{Self}` does not implement a service",
     label = "no `#[service]` trait is implemented for this type",
     note = "write `impl YourService for {Self} {{ … }}` for a trait annotated with `#[service]`",
+    note = "to serve one of several contracts of an `Arc`, write `serve_as::<nebula::server::InArc<YourClient>>(arc)`",
     note = "if the trait is `keyed`, serve `Service::keyed(|key: String| async {{ … }})`, which activates the actors"
 )]
 pub trait Serve<S>: Sized {

@@ -30,7 +30,6 @@ use super::plugin::chain::PluginChain;
 use crate::contract::context::Context;
 use crate::contract::info::ServiceInfo;
 use crate::contract::info::sticky_key::StickyKey;
-use crate::contract::payload::dropped_fields::DroppedFieldLog;
 use crate::contract::wire_keys::KEY_HEADER;
 
 /// The grace period of a service that has no node.
@@ -74,7 +73,6 @@ pub(crate) struct ServiceCore {
     version: OnceLock<Box<str>>,
     grace: OnceLock<Duration>,
     max_body: OnceLock<usize>,
-    dropped_fields: OnceLock<Arc<DroppedFieldLog>>,
     #[cfg(feature = "json")]
     description: OnceLock<SharedDescription>,
 }
@@ -180,15 +178,6 @@ impl ServedService {
     /// Sets the grace period. Only the first call has an effect.
     pub(crate) fn set_grace(&self, grace: Duration) {
         self.core.grace.get_or_init(|| grace);
-    }
-
-    /// The log of the node that serves the service.
-    pub(crate) fn dropped_fields(&self) -> Option<&Arc<DroppedFieldLog>> {
-        self.core.dropped_fields.get()
-    }
-
-    pub(crate) fn set_dropped_fields(&self, log: &Arc<DroppedFieldLog>) {
-        self.core.dropped_fields.get_or_init(|| Arc::clone(log));
     }
 
     /// The version of the service; empty if none is set.
@@ -303,7 +292,6 @@ impl ServiceCore {
             version: OnceLock::new(),
             grace: OnceLock::new(),
             max_body: OnceLock::new(),
-            dropped_fields: OnceLock::new(),
             #[cfg(feature = "json")]
             description: OnceLock::new(),
         }

@@ -19,7 +19,6 @@ use super::unfinished::UnfinishedWork;
 use crate::cluster::callers::CallerDirectory;
 use crate::cluster::live::LiveCluster;
 use crate::contract::info::by_name::ContractRegistry;
-use crate::contract::payload::dropped_fields::DroppedFieldLog;
 use crate::lease::registry::Leases;
 use crate::observe::WorkLog;
 use crate::serve::events::ServiceEventBus;
@@ -34,7 +33,6 @@ pub(crate) struct ServingNode {
     pub(crate) slots: Arc<ServiceSlots>,
     /// The contracts of services and clients.
     pub(crate) contracts: Arc<ContractRegistry>,
-    pub(crate) dropped_fields: Arc<DroppedFieldLog>,
     pub(crate) work: Arc<WorkLog>,
     /// The services of this node, by name.
     pub(crate) services: LocalServiceRegistry,

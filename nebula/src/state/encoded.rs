@@ -2,29 +2,24 @@
 //! versions of a program can decode them.
 
 use std::borrow::Borrow;
-use std::collections::BTreeSet;
 use std::fmt;
 use std::ops::Deref;
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 
 use nebula_codec::Format;
 use nebula_codec::keys::clear_negative_zeros;
-use nebula_codec::wire::Wire;
-use nebula_util::sync::Mutex;
+use nebula_codec::wire::{Wire, replace_message};
+use nebula_util::panics::catch_panic;
 use serde::de::{Error, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::SharedError;
 use crate::contract::codec;
-use crate::contract::payload::dropped_fields::DroppedFieldLog;
 
 /// The maximum length of an encoded key, in bytes.
 pub(super) const MAX_KEY_BYTES: usize = 1 << 10;
 /// The maximum length of an encoded value, in bytes.
 pub(super) const MAX_VALUE_BYTES: usize = 16 << 10;
-
-/// The maximum number of objects for which undecodable entries are logged.
-const MAX_WARNED_OBJECTS: usize = 1024;
 
 /// An encoded key or value. Cheap to clone.
 #[derive(Clone, Eq, Ord, PartialEq, PartialOrd)]
@@ -33,7 +28,9 @@ pub(super) struct Encoded(Arc<[u8]>);
 impl Encoded {
     /// Encodes a key. Equal numbers have the same encoding.
     pub(super) fn key<K: Wire>(key: &K) -> Result<Self, SharedError> {
-        let mut encoded = encode(key, "key", MAX_KEY_BYTES)?;
+        let mut bytes = Vec::new();
+        let discarded = codec::encode_at_most(key, Format::Cbor, MAX_KEY_BYTES, &mut bytes)?;
+        let mut encoded = checked(key, &bytes, discarded, "key", MAX_KEY_BYTES)?;
         if let Some(bytes) = Arc::get_mut(&mut encoded.0) {
             clear_negative_zeros(bytes);
         }
@@ -42,41 +39,54 @@ impl Encoded {
 
     /// Encodes a value.
     pub(super) fn value<V: Wire>(value: &V) -> Result<Self, SharedError> {
-        encode(value, "value", MAX_VALUE_BYTES)
+        let mut bytes = Vec::new();
+        let discarded = codec::encode_message(value, Format::Cbor, MAX_VALUE_BYTES, &mut bytes)?;
+        let encoded = checked(value, &bytes, discarded, "value", MAX_VALUE_BYTES)?;
+
+        // The type may omit a value that is not its default, and no node could read that.
+        codec::decode_message::<V>(&encoded, Format::Cbor).map_err(codec::CodecError::new)?;
+        Ok(encoded)
     }
 
-    /// Decodes a key or a value of the object `name`. `None` if it has another type.
-    pub(super) fn decode<T: Wire>(&self, name: &str) -> Option<T> {
-        // Only logged: the stored entry keeps the field.
-        static DROPPED_FIELDS: LazyLock<DroppedFieldLog> = LazyLock::new(DroppedFieldLog::default);
-        let decode = || codec::decode(&self.0, Format::Cbor).map_err(|error| error.to_string());
-        let decoded = DROPPED_FIELDS.check(&[name], false, decode);
-        decoded.inspect_err(|error| warn_once(name, error)).ok()
+    /// Encodes a value of the object `name`, with the fields of the `stored` one that `V` does not know.
+    pub(super) fn replacement<V: Wire>(
+        stored: Option<Self>,
+        value: &V,
+        name: &str,
+    ) -> Result<Self, SharedError> {
+        let encoded = Self::value(value)?;
+        let Some(stored) = stored.filter(|stored| *stored != encoded) else { return Ok(encoded) };
+
+        match catch_panic(|| replace_message(&stored, value)) {
+            Ok(Some(bytes)) => checked(value, &bytes, 0, "value", MAX_VALUE_BYTES),
+            Ok(None) => Ok(encoded),
+            Err(reason) => Err(other_type(name, &reason)),
+        }
+    }
+
+    /// Decodes a key or a value of the object `name`.
+    pub(super) fn decode<T: Wire>(&self, name: &str) -> Result<T, SharedError> {
+        codec::decode_message(&self.0, Format::Cbor).map_err(|reason| other_type(name, &reason))
     }
 }
 
-/// Logs that an entry cannot be decoded. Only once per object, because the entry may be read often.
-fn warn_once(name: &str, error: &str) {
-    static WARNED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
-    let mut warned = WARNED.lock();
-    if warned.len() < MAX_WARNED_OBJECTS && warned.insert(name.to_owned()) {
-        tracing::warn!(
-            target: "nebula::shared::encoded",
-            name,
-            %error,
-            "cannot decode shared object entries: this program has a different type"
-        );
-    }
+fn other_type(name: &str, reason: &str) -> SharedError {
+    SharedError::OtherType { name: name.into(), reason: reason.into() }
 }
 
-fn encode<T: Wire>(value: &T, part: &'static str, limit: usize) -> Result<Encoded, SharedError> {
-    let mut bytes = Vec::new();
-    let discarded = codec::encode_at_most(value, Format::Cbor, limit, &mut bytes)?;
+/// `bytes` are the encoding of `value`, of which the size limit has discarded some more.
+fn checked<T: Wire>(
+    value: &T,
+    bytes: &[u8],
+    discarded: usize,
+    part: &'static str,
+    limit: usize,
+) -> Result<Encoded, SharedError> {
     if bytes.len() > limit {
         return Err(SharedError::TooLarge { part, length: bytes.len() + discarded, limit });
     }
-    codec::check_round_trip(value, &bytes, Format::Cbor)?;
-    Ok(Encoded(Arc::from(&*bytes)))
+    codec::check_round_trip(value, bytes, Format::Cbor)?;
+    Ok(Encoded(Arc::from(bytes)))
 }
 
 impl Deref for Encoded {

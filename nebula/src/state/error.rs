@@ -20,6 +20,15 @@ pub enum SharedError {
     /// A key or a value cannot be encoded. Nothing has changed.
     #[error("cannot encode the key or value for replication: {0}")]
     Encoding(#[from] CodecError),
+    /// A program with another type has written an entry, which this program cannot read, or cannot replace
+    /// without erasing a part of it. Nothing has changed.
+    #[error("an entry of the shared object `{name}` has another type: {reason}")]
+    OtherType {
+        /// The name of the object.
+        name: Box<str>,
+        /// What does not fit.
+        reason: Box<str>,
+    },
     /// A key's encoding is not deterministic, so lookups would miss it. Nothing has changed.
     #[error(
         "invalid key: its elements have no deterministic order, so lookups would miss \

@@ -134,7 +134,7 @@ impl<S: ExchangeProtocol> ObjectHandle<S> {
                 while changed.len() < READ_BATCH_SIZE
                     && let Some(next) = state.objects().next_change(id, watcher, Waker::noop())
                 {
-                    changed.push((state.first_value(id, &next.key), next.key));
+                    changed.push((state.first_value(id, &next.key).is_some(), next.key));
                 }
                 if changed.is_empty() { Ok(work(state, &keys)) } else { Err(changed) }
             });
@@ -142,15 +142,8 @@ impl<S: ExchangeProtocol> ObjectHandle<S> {
                 Ok(result) => return result,
                 Err(changed) => changed,
             };
-            for (first, key) in changed {
-                // A key may have many values, and one decodable value is enough.
-                let values = match first {
-                    Some(first) if !(self.decoder.can_decode)(&first, S::name(id)) => {
-                        self.hub.with(|state| state.values(id, &KeyEncodings::default(), &key))
-                    }
-                    first => Vec::from_iter(first),
-                };
-                keys.update(key, &values, &self.decoder, S::name(id));
+            for (is_stored, key) in changed {
+                keys.update(key, is_stored, &self.decoder, S::name(id));
             }
         }
     }
@@ -253,8 +246,7 @@ pub struct Watch<T> {
     decode: DecodeChange<T>,
 }
 
-/// Converts a change to a stream item. `None` if this program cannot decode it, so there is nothing
-/// to report.
+/// Converts a change to a stream item. `None` if there is nothing to report.
 pub(super) type DecodeChange<T> = fn(name: &str, change: &KeyChange) -> Option<T>;
 
 /// A key that has changed.

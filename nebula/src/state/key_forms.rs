@@ -2,7 +2,7 @@
 //!
 //! A key is stored as its writer encoded it, with field names. Another release of the program may
 //! have an extra field, or a different field order. So for each object, this node tracks the stored
-//! keys that it would encode differently or cannot decode. Most objects have none.
+//! keys that it would encode differently. Most objects have none.
 
 use std::any::TypeId;
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,7 +17,7 @@ use crate::contract::codec;
 /// How many times a key is re-encoded to check that its encoding is deterministic.
 const DETERMINISM_CHECKS: usize = 32;
 
-/// The decoding functions for this program's key and value types of an object.
+/// The decoding functions for this program's key type of an object.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct EntryDecoder {
     pub(super) type_id: TypeId,
@@ -25,29 +25,16 @@ pub(super) struct EntryDecoder {
     pub(super) has_single_encoding: bool,
     /// Re-encodes a stored key as this program would. `None` if it cannot be decoded.
     pub(super) local_encoding: fn(key: &Encoded, name: &str) -> Option<Encoded>,
-    /// Whether this program can decode a value.
-    pub(super) can_decode: fn(value: &Encoded, name: &str) -> bool,
     /// Whether a key's encoding is deterministic. Otherwise lookups would miss it.
     pub(super) is_deterministic: fn(key: &Encoded) -> bool,
 }
 
 impl EntryDecoder {
-    /// Creates the decoders for key-value entries.
-    pub(super) fn for_entries<K: Wire, V: Wire>() -> Self {
-        Self {
-            type_id: TypeId::of::<(K, V)>(),
-            can_decode: |value, name| value.decode::<V>(name).is_some(),
-            ..Self::for_keys::<K>()
-        }
-    }
-
-    /// Creates the decoders for keys that have no values.
     pub(super) fn for_keys<K: Wire>() -> Self {
         Self {
             type_id: TypeId::of::<K>(),
             has_single_encoding: has_single_encoding::<K>(),
-            local_encoding: |key, name| Encoded::key(&key.decode::<K>(name)?).ok(),
-            can_decode: |_, _| true,
+            local_encoding: |key, name| Encoded::key(&key.decode::<K>(name).ok()?).ok(),
             is_deterministic: |key| {
                 let reencode = || Encoded::key(&codec::decode::<K>(key, Format::Cbor).ok()?).ok();
                 (0..DETERMINISM_CHECKS).all(|_| reencode().is_none_or(|bytes| bytes == *key))
@@ -84,18 +71,16 @@ pub(super) struct KeyEncodings {
     local_encodings: BTreeMap<Encoded, Encoded>,
     /// The reverse index of `local_encodings`.
     foreign_encodings: BTreeMap<Encoded, BTreeSet<Encoded>>,
-    /// Stored keys for which this program cannot decode the key or the values.
-    undecodable: BTreeSet<Encoded>,
     /// The number of keys whose encoding was found to be deterministic.
     pub(super) checked_keys: usize,
 }
 
 impl KeyEncodings {
-    /// Records a change to a stored key. `values` are its current values.
+    /// Records a change to a key.
     pub(super) fn update(
         &mut self,
         key: Encoded,
-        values: &[Encoded],
+        is_stored: bool,
         decoder: &EntryDecoder,
         name: &str,
     ) {
@@ -107,18 +92,9 @@ impl KeyEncodings {
                 self.foreign_encodings.remove(&local);
             }
         }
-        self.undecodable.remove(&key);
-        if values.is_empty() {
-            return;
-        }
-        let is_decodable = values.iter().any(|value| (decoder.can_decode)(value, name));
-        match (decoder.local_encoding)(&key, name).filter(|_| is_decodable) {
-            None => drop(self.undecodable.insert(key)),
-            Some(local) if local != key => {
-                self.foreign_encodings.entry(local.clone()).or_default().insert(key.clone());
-                self.local_encodings.insert(key, local);
-            }
-            Some(_) => {}
+        if is_stored && let Some(local) = decoder.reencode_if_different(&key, name) {
+            self.foreign_encodings.entry(local.clone()).or_default().insert(key.clone());
+            self.local_encodings.insert(key, local);
         }
     }
 
@@ -133,24 +109,19 @@ impl KeyEncodings {
         once(local).chain(self.foreign_encodings.get(local).into_iter().flatten())
     }
 
-    /// The forms of this key that this program can decode.
-    pub(super) fn decodable<'k>(&'k self, key: &'k Encoded) -> impl Iterator<Item = &'k Encoded> {
-        self.equivalents(key).filter(move |key| !self.undecodable.contains(*key))
-    }
-
-    /// Whether `key` is the first stored and decodable form among its equal forms. Used to list
+    /// Whether `key` is the first stored form among its equal forms. Used to list
     /// each key only once.
     pub(super) fn is_first(&self, key: &Encoded, is_stored: impl Fn(&Encoded) -> bool) -> bool {
-        self.decodable(key).find(|key| is_stored(key)) == Some(key)
+        self.equivalents(key).find(|key| is_stored(key)) == Some(key)
     }
 
-    /// The number of distinct decodable keys. `stored` is the number of stored keys.
+    /// The number of distinct keys. `stored` is the number of stored keys.
     pub(super) fn count(&self, stored: usize, is_stored: impl Fn(&Encoded) -> bool) -> usize {
-        let duplicates = self.foreign_encodings.iter().map(|(local, foreign_forms)| {
-            let is_local_stored = is_stored(local) && !self.undecodable.contains(local);
-            foreign_forms.len() + usize::from(is_local_stored) - 1
-        });
-        stored - self.undecodable.len() - duplicates.sum::<usize>()
+        let duplicates = self
+            .foreign_encodings
+            .iter()
+            .map(|(local, foreign_forms)| foreign_forms.len() + usize::from(is_stored(local)) - 1);
+        stored - duplicates.sum::<usize>()
     }
 }
 
@@ -183,33 +154,23 @@ mod tests {
     }
 
     #[test]
-    fn readable_key_is_counted_and_listed_though_an_equal_one_cannot_be_read() {
-        let (decoder, name) = (EntryDecoder::for_entries::<User, u8>(), || "ada".to_owned());
+    fn equal_keys_are_counted_and_listed_once() {
+        let (decoder, name) = (EntryDecoder::for_keys::<User>(), || "ada".to_owned());
         let forms = [
             key(&User { tenant: 0, name: name() }),
             key(&WithoutTenant { name: name() }),
             key(&InOtherOrder { name: name(), tenant: 0 }),
         ];
-        let (number, text) =
-            (Encoded::value(&1_u8).unwrap(), Encoded::value(&"one".to_owned()).unwrap());
-        for decodable in 0..8_usize {
-            for stored in 0..8_usize {
-                let (mut keys, is_in) =
-                    (KeyEncodings::default(), |set: usize, at: usize| set >> at & 1 == 1);
-                for (at, form) in forms.iter().enumerate().filter(|(at, _)| is_in(stored, *at)) {
-                    let value = if is_in(decodable, at) { &number } else { &text };
-                    keys.update(form.clone(), std::slice::from_ref(value), &decoder, "users");
-                }
-                let is_stored = |key: &Encoded| {
-                    forms.iter().enumerate().any(|(at, form)| form == key && is_in(stored, at))
-                };
-                let expected = usize::from(decodable & stored != 0);
-                let listed =
-                    forms.iter().filter(|key| is_stored(key) && keys.is_first(key, is_stored));
-                assert_eq!(listed.count(), expected, "{decodable:b} of {stored:b}");
-                let stored_forms: BTreeSet<_> = forms.iter().filter(|key| is_stored(key)).collect();
-                assert_eq!(keys.count(stored_forms.len(), is_stored), expected);
-            }
+        for subset in 0..8_usize {
+            let stored = forms.iter().enumerate().filter(|(at, _)| subset >> at & 1 == 1);
+            let stored = BTreeSet::from_iter(stored.map(|(_, form)| form));
+            let mut keys = KeyEncodings::default();
+            stored.iter().for_each(|form| keys.update((*form).clone(), true, &decoder, "users"));
+
+            let (is_stored, expected) =
+                (|key: &Encoded| stored.contains(key), usize::from(subset != 0));
+            assert_eq!(stored.iter().filter(|key| keys.is_first(key, is_stored)).count(), expected);
+            assert_eq!(keys.count(stored.len(), is_stored), expected);
         }
     }
 }

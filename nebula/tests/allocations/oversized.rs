@@ -169,5 +169,5 @@ async fn limit_does_not_truncate_what_a_value_encodes_for_itself() {
     let node = cluster.node("app").start().await;
     let map = node.shared(Key::<Map<String, Summary>>::new("summaries"));
     map.insert("a", Summary(100 * MAX_SHARED_VALUE)).unwrap();
-    assert_eq!(map.get("a").unwrap().0, 1_638_481);
+    assert_eq!(map.get("a").unwrap().unwrap().0, 1_638_481);
 }

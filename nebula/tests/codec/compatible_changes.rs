@@ -105,7 +105,7 @@ cases! {
     new { pub(super) struct Optional { a: u8, b: Option<u8>, #[serde(default)] c: u8 } }
     Optional { a: 1, b: Some(2), c: 3 } => Some("Optional { a: 1 }");
 
-    "the same in the key" take_cart give_cart Cart
+    "the same in a key" take_cart give_cart Cart
     old {
         #[derive(Eq, Ord)] pub(super) struct Item { sku: u8 }
         pub(super) struct Cart(BTreeMap<Item, u8>);
@@ -115,8 +115,7 @@ cases! {
         #[derive(Eq, Ord)] pub(super) struct Item { sku: u8, size: Option<u8> }
         pub(super) struct Cart(BTreeMap<Item, u8>);
     }
-    Cart([5, 7].map(|n| (Item { sku: 1, size: Some(n) }, n)).into())
-        => Some("Cart({Item { sku: 1 }: 7})");
+    Cart([5, 7].map(|n| (Item { sku: 1, size: Some(n) }, n)).into()) => None;
 
     "first field of a unit variant" take_action give_action Action
     old { pub(super) enum Action { Cancel } }
@@ -136,23 +135,23 @@ cases! {
     new { pub(super) struct Removed { a: u8 } }
     Removed { a: 1 } => None;
 
-    "field [renamed in two steps]" take_aliased give_aliased Aliased
+    "reordered fields" take_aliased give_aliased Aliased
     old { pub(super) struct Aliased { #[serde(alias = "b")] a: Option<u8> } }
     Aliased { a: Some(1) } => Some("Aliased { b: Some(1) }"),
     new { pub(super) struct Aliased { #[serde(alias = "a")] b: Option<u8> } }
     Aliased { b: Some(1) } => Some("Aliased { a: Some(1) }");
 
-    "field renamed in one step" take_renamed give_renamed Renamed
+    "field [renamed]" take_renamed give_renamed Renamed
     old { pub(super) struct Renamed { a: u8 } }
     Renamed { a: 1 } => Some("Renamed { b: 1 }"),
     new { pub(super) struct Renamed { #[serde(alias = "a")] b: u8 } }
     Renamed { b: 1 } => None;
 
-    "field renamed in one step" take_lost give_lost Lost
+    "field [renamed]" take_lost give_lost Lost
     old { pub(super) struct Lost { a: Option<u8> } }
-    Lost { a: Some(1) } => Some("Lost { b: None }"),
+    Lost { a: Some(1) } => None,
     new { pub(super) struct Lost { b: Option<u8> } }
-    Lost { b: Some(1) } => Some("Lost { a: None }");
+    Lost { b: Some(1) } => None;
 
     "changed default" take_skipped give_skipped Skipped
     old {
@@ -160,13 +159,13 @@ cases! {
             #[serde(default, skip_serializing_if = "super::is::<0>")] a: u8,
         }
     }
-    Skipped { a: 0 } => Some("Skipped { a: 1 }"),
+    Skipped { a: 0 } => None,
     new {
         pub(super) struct Skipped {
             #[serde(default = "super::one", skip_serializing_if = "super::is::<1>")] a: u8,
         }
     }
-    Skipped { a: 1 } => Some("Skipped { a: 0 }");
+    Skipped { a: 1 } => None;
 
     "`T` becomes `Option<T>`" take_nullable give_nullable Nullable
     old { pub(super) struct Nullable { a: u8 } }
@@ -174,13 +173,13 @@ cases! {
     new { pub(super) struct Nullable { a: Option<u8> } }
     Nullable { a: None } => None;
 
-    "wider integer" take_wider give_wider Wider
+    "another integer" take_wider give_wider Wider
     old { pub(super) struct Wider { a: u8 } }
     Wider { a: 255 } => Some("Wider { a: 255 }"),
     new { pub(super) struct Wider { a: i64 } }
     Wider { a: 256 } => None;
 
-    "narrower integer" take_narrower give_narrower Narrower
+    "another integer" take_narrower give_narrower Narrower
     old { pub(super) struct Narrower { a: i64 } }
     Narrower { a: 255 } => Some("Narrower { a: 255 }"),
     new { pub(super) struct Narrower { a: u8 } }
@@ -204,20 +203,20 @@ cases! {
     new { pub(super) enum Status { Refunded, Paid } }
     Status::Refunded => None;
 
-    "new variant of an `untagged`" take_target give_target Target
+    "the same directly in a variant" take_target give_target Target
     old { #[serde(untagged)] pub(super) enum Target { Order { id: u8 } } }
     Target::Order { id: 7 } => Some("Order { id: 7 }"),
     new {
         #[serde(untagged)]
         pub(super) enum Target { Line { id: u8, line: u8 }, Order { id: u8 } }
     }
-    Target::Line { id: 7, line: 2 } => Some("Order { id: 7 }");
+    Target::Line { id: 7, line: 2 } => None;
 
-    "changed fields of a tuple struct" take_size give_size Size
+    "first field of a unit variant" take_size give_size Size
     old { pub(super) struct Size(u8, u16); }
-    Size(1, 2) => Some("Size(1, 2)"),
+    Size(1, 2) => None,
     new { pub(super) struct Size(u16, u8); }
-    Size(2, 1) => Some("Size(2, 1)");
+    Size(2, 1) => None;
 }
 
 fn is<const VALUE: u8>(number: &u8) -> bool {

@@ -57,19 +57,19 @@ async fn call_fails_when_its_value_is_nested_too_deeply() {
     assert_eq!(rules.check(expr(100)).await.unwrap(), 100);
     assert_eq!(drop_and_measure_depth(rules.make(100).await.unwrap()), 100);
     // Dropping the deepest values recursively would overflow the thread's stack.
-    for depth in [300, 3000, 200_000] {
+    for depth in [400, 3000, 200_000] {
         let error = rules.check(expr(depth)).await.unwrap_err();
-        assert!(error.to_string().contains("is nested deeper than 128 levels"), "{error}");
+        assert!(error.to_string().contains("is nested deeper than 320 levels"), "{error}");
         assert_eq!(error.executed(), Executed::No);
         let error = rules.make(depth).await.unwrap_err();
-        assert!(error.to_string().contains("is nested deeper than 128 levels"), "{error}");
+        assert!(error.to_string().contains("is nested deeper than 320 levels"), "{error}");
         assert_eq!(error.executed(), Executed::Yes);
         let error = caller.call_raw("Rules", "make", json!([depth])).await.unwrap_err();
-        assert!(error.to_string().contains("is nested deeper than 128 levels"), "{error}");
+        assert!(error.to_string().contains("is nested deeper than 320 levels"), "{error}");
     }
     let deep = (0..200_000).fold(json!(0), |inner, _| Value::Array(vec![inner]));
     let error = caller.call_raw("Rules", "check", deep).await.unwrap_err();
-    assert!(error.to_string().contains("is nested deeper than 128 levels"), "{error}");
+    assert!(error.to_string().contains("is nested deeper than 320 levels"), "{error}");
 }
 
 #[service(global)]

@@ -7,4 +7,5 @@ mod kinds;
 mod schema_edges;
 mod schema_mixed;
 mod schemas;
+mod signatures;
 mod type_changes;

@@ -296,9 +296,9 @@ mod widened {
 }
 
 #[tokio::test(start_paused = true)]
-async fn call_is_rejected_when_an_argument_type_in_the_signature_differs() {
+async fn argument_can_get_another_integer_type() {
     let (_cluster, caller, _servers) = site().await;
-    refused(widened::ShopClient::new(&caller).transfer(1, 2).await, "a different signature");
+    assert_eq!(widened::ShopClient::new(&caller).transfer(1, 2).await.unwrap(), "from 1 to 2");
 }
 
 mod swapped {
@@ -395,7 +395,7 @@ async fn unknown_optional_argument_is_omitted_when_none_and_rejected_otherwise()
         assert_eq!(find(None).to(first).await.unwrap(), r#"("x",)"#);
         refused(find(Some(5)).to(first).await, "unknown argument `limit`");
         assert_eq!(find(Some(5)).to(paged).await.unwrap(), r#"("x", Some(5), None)"#);
-        refused(find(Some(5)).to(sorted).await, "unknown argument `limit`");
+        refused(find(Some(5)).to(sorted).await, "invalid type");
         assert_eq!(find(None).to(sorted).await.unwrap(), r#"("x", None)"#);
         // The call goes to a node that knows the argument.
         for _ in 0..8 {

@@ -323,11 +323,11 @@ async fn methods_for_feeds_and_claims_keep_their_wire_format() {
     assert_eq!(
         ids_and_keys,
         [
-            "c7d85b37b3567653 5de6c74465086a7c",
-            "f95158cf68d25ca2 9a2099f130c86181",
-            "31ecfaeaabfb32e6 ba31a8cc0ad61817",
-            "cf601f51ca6a9382 e77a36e477899e8b",
-            "e18505d79a1db22a e7c4dd04884800ea"
+            "c7d85b37b3567653 7367000300000001",
+            "f95158cf68d25ca2 7367000100000001",
+            "31ecfaeaabfb32e6 7367000100000001",
+            "cf601f51ca6a9382 7367000100000001",
+            "e18505d79a1db22a 7367000200000001"
         ]
     );
 }

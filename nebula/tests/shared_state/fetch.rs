@@ -15,7 +15,8 @@ struct CountOnFirstWake(Map<u64, u64>, OnceLock<usize>);
 
 impl Wake for CountOnFirstWake {
     fn wake(self: Arc<Self>) {
-        self.1.get_or_init(|| (0..ENTRIES).filter(|key| self.0.get(*key).is_some()).count());
+        self.1
+            .get_or_init(|| (0..ENTRIES).filter(|key| self.0.get(*key).unwrap().is_some()).count());
     }
 }
 
@@ -54,5 +55,5 @@ async fn many_entries_that_were_fetched_are_saved_and_loaded() {
     let new = cluster.restart(&new).await;
     new.persist_shared(dir.path()).await.unwrap();
     let map = new.shared(MAP);
-    assert!((0..ENTRIES).all(|key| map.get(key) == Some(key)));
+    assert!((0..ENTRIES).all(|key| map.get(key).unwrap() == Some(key)));
 }

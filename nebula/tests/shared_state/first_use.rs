@@ -32,7 +32,7 @@ async fn removal_before_the_initial_sync_removes_only_earlier_values() {
         } else {
             removal.on(1).await.unwrap();
         }
-        assert_eq!(old.shared(ADMINS).values(), ["bob"]);
+        assert_eq!(old.shared(ADMINS).values().unwrap(), ["bob"]);
     }
 }
 

@@ -82,17 +82,17 @@ where
             there.insert(old).unwrap().on(1).await.unwrap();
         }
         assert!(there.contains(old) && here.contains(new));
-        assert_eq!((here.len(), here.values().len()), (2, 2));
-        assert!(here.values().contains(new));
+        assert_eq!((here.len(), here.values().unwrap().len()), (2, 2));
+        assert!(here.values().unwrap().contains(new));
         here.remove(new).unwrap().on(1).await.unwrap();
         assert!(!there.contains(old) && !here.contains(new));
-        assert_eq!(here.values(), std::slice::from_ref(other));
+        assert_eq!(here.values().unwrap(), std::slice::from_ref(other));
     }
     // Both nodes write concurrently.
     let (first, second) = (there.insert(old).unwrap(), here.insert(new).unwrap());
     first.on(1).await.unwrap();
     second.on(1).await.unwrap();
-    assert_eq!((here.len(), here.values().len()), (2, 2));
+    assert_eq!((here.len(), here.values().unwrap().len()), (2, 2));
     there.remove(old).unwrap().on(1).await.unwrap();
     assert_eq!((here.len(), here.contains(new)), (1, false));
 }
@@ -106,13 +106,19 @@ where
     let here = b.shared(Key::<Map<B, u8>>::new("map"));
     there.insert(old, 1).unwrap().on(1).await.unwrap();
     here.insert(other, 9).unwrap();
-    assert_eq!(here.get(new), Some(1));
+    assert_eq!(here.get(new).unwrap(), Some(1));
     here.insert(new, 2).unwrap().on(1).await.unwrap();
-    assert_eq!((there.get(old), here.get(new), here.len()), (Some(2), Some(2), 2));
-    assert_eq!(here.entries().into_iter().find(|(key, _)| key == new), Some((new.clone(), 2)));
+    assert_eq!(
+        (there.get(old).unwrap(), here.get(new).unwrap(), here.len()),
+        (Some(2), Some(2), 2)
+    );
+    assert_eq!(
+        here.entries().unwrap().into_iter().find(|(key, _)| key == new),
+        Some((new.clone(), 2))
+    );
     there.remove(old).unwrap().on(1).await.unwrap();
-    assert_eq!((here.get(new), here.contains(new), here.len()), (None, false, 1));
-    assert_eq!(here.entries(), [(other.clone(), 9)]);
+    assert_eq!((here.get(new).unwrap(), here.contains(new), here.len()), (None, false, 1));
+    assert_eq!(here.entries().unwrap(), [(other.clone(), 9)]);
 }
 
 async fn check_presence<A, B>(a: &TestNode, b: &TestNode, old: &A, new: &B)
@@ -129,8 +135,8 @@ where
     let Change::Put(key, mut values) = next(&mut changes).await else { panic!() };
     values.sort_unstable();
     assert_eq!((&key, values), (new, vec![1, 2]));
-    assert_eq!((here.get(new).len(), here.nodes(new).len(), here.len()), (2, 2, 1));
-    assert_eq!(here.entries().len(), 1);
+    assert_eq!((here.get(new).unwrap().len(), here.nodes(new).len(), here.len()), (2, 2, 1));
+    assert_eq!(here.entries().unwrap().len(), 1);
     drop(phone);
     assert_eq!(next(&mut changes).await, Change::Put(new.clone(), vec![2]));
     drop(tablet);
@@ -159,7 +165,7 @@ async fn keys_are_equal_if_their_values_are() {
     let numbers = node.shared(Key::<Map<(f64, Vec<f32>), u8>>::new("numbers"));
     numbers.insert((0.0, vec![1.0, -0.0]), 1).unwrap();
     numbers.insert((-0.0, vec![1.0, 0.0]), 2).unwrap();
-    assert_eq!(numbers.get((-0.0, vec![1.0, 0.0])), Some(2));
+    assert_eq!(numbers.get((-0.0, vec![1.0, 0.0])).unwrap(), Some(2));
     assert_eq!(numbers.len(), 1);
 
     let tags = node.shared(Key::<Set<HashSet<u32>>>::new("tags"));
@@ -178,23 +184,6 @@ async fn keys_are_equal_if_their_values_are() {
     assert_eq!(lists.len(), 2);
 }
 
-/// Another program uses the same object name with different types.
-#[tokio::test(start_paused = true)]
-async fn undecodable_entries_are_invisible() {
-    let mut cluster = Cluster::new(3);
-    let node = cluster.node("a").start().await;
-    let texts = node.shared(Key::<Map<String, String>>::new("map"));
-    texts.insert("a", "text".into()).unwrap();
-    let numbers = node.shared(Key::<Map<String, u8>>::new("map"));
-    let by_number = node.shared(Key::<Map<u8, String>>::new("map"));
-    assert_eq!((numbers.len(), numbers.contains("a"), numbers.entries()), (0, false, vec![]));
-    assert_eq!((by_number.len(), by_number.is_empty(), by_number.entries()), (0, true, vec![]));
-    numbers.insert("b", 1).unwrap();
-    by_number.insert(7, "seven".into()).unwrap();
-    assert_eq!((texts.len(), numbers.len(), by_number.len()), (1, 1, 1));
-}
-
-/// As described in the documentation of `nebula::shared`.
 #[tokio::test(start_paused = true)]
 async fn type_that_keeps_unknown_fields_can_be_written_back_by_an_old_node() {
     #[derive(Deserialize, Serialize)]
@@ -217,8 +206,8 @@ async fn type_that_keeps_unknown_fields_can_be_written_back_by_an_old_node() {
     here.synced().await.unwrap();
     let ride = |finished| New { finished, note: Some("back door".into()), stops: vec![(1, 0.5)] };
     here.insert(7, ride(false)).unwrap().on(1).await.unwrap();
-    let mut old = there.get(7).unwrap();
+    let mut old = there.get(7).unwrap().unwrap();
     old.finished = true;
     there.insert(7, old).unwrap().on(1).await.unwrap();
-    assert_eq!(here.get(7), Some(ride(true)));
+    assert_eq!(here.get(7).unwrap(), Some(ride(true)));
 }

@@ -26,7 +26,7 @@ async fn entries_are_rejected_beyond_the_limits_and_change_nothing() {
         }
     };
     assert_matches!(error, SharedError::Full { .. }, "{error}");
-    assert_eq!(files.get("a").len(), all.len());
+    assert_eq!(files.get("a").unwrap().len(), all.len());
     assert!((4000..4200).contains(&all.len()), "{}", all.len());
     let mut updates = all.iter().map(|entry| entry.update("b".repeat(16_300)));
     assert!(updates.any(|update| update.is_err()));
@@ -60,7 +60,7 @@ fn objects_can_be_used_outside_of_a_runtime() {
     let files = node.shared(FILES);
     let entry = files.track("a", "b".into()).unwrap();
     futures_util::FutureExt::now_or_never(entry.on(0));
-    assert_eq!(files.get("a"), ["b"]);
+    assert_eq!(files.get("a").unwrap(), ["b"]);
     drop(entry);
     runtime.block_on(node.shutdown()).unwrap();
 }

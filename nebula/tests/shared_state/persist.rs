@@ -33,7 +33,7 @@ async fn objects_survive_when_all_nodes_stop_or_crash() {
             b.shared(HITS).add(1).unwrap().on(1).await.unwrap();
             a.shared(HITS).add(0).unwrap().on(1).await.unwrap();
             assert_eq!(a.shared(HITS).get(), 11 * i64::from(run));
-            assert_eq!(a.shared(FLAGS).entries(), [(format!("run {run}"), run)]);
+            assert_eq!(a.shared(FLAGS).entries().unwrap(), [(format!("run {run}"), run)]);
             if crashes {
                 sleep(Duration::from_secs(1)).await;
                 cluster.kill(&a);
@@ -62,7 +62,7 @@ async fn removed_key_is_not_resurrected_by_a_returning_node() {
     a.shared(FLAGS).synced().await.unwrap();
     sleep(Duration::from_secs(20)).await;
     for node in [&a, &b] {
-        assert_eq!(node.shared(FLAGS).entries(), [("new".to_owned(), 2)]);
+        assert_eq!(node.shared(FLAGS).entries().unwrap(), [("new".to_owned(), 2)]);
     }
 }
 
@@ -138,7 +138,7 @@ async fn everything_is_stored_as_soon_as_the_disk_is_not_full_any_more() {
     let texts = b.shared(Key::<Map<u32, String>>::new("texts"));
     assert_eq!((texts.len(), texts.contains(1)), (200, false));
     assert_eq!(
-        (texts.get(0).as_deref(), texts.get(200).as_deref()),
+        (texts.get(0).unwrap().as_deref(), texts.get(200).unwrap().as_deref()),
         (Some("before"), Some("after"))
     );
 }

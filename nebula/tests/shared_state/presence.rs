@@ -3,7 +3,7 @@
 use std::assert_matches;
 use std::time::Duration;
 
-use nebula::shared::{Change, Key, Presence, SharedError, Tracked};
+use nebula::shared::{Change, Key, Presence, SharedError};
 use nebula::testing::Cluster;
 use tokio::time::sleep;
 
@@ -18,13 +18,13 @@ async fn entry_is_seen_by_all_nodes_until_it_is_dropped() {
     let (here, there) = (a.shared(ONLINE), b.shared(ONLINE));
     let phone = here.track(42, "phone".into()).unwrap();
     phone.on(1).await.unwrap();
-    assert_eq!(there.get(42), ["phone"]);
+    assert_eq!(there.get(42).unwrap(), ["phone"]);
     assert_eq!((there.len(), there.contains(42), there.contains(43)), (1, true, false));
-    assert_eq!(there.entries(), [(42, vec!["phone".to_owned()])]);
+    assert_eq!(there.entries().unwrap(), [(42, vec!["phone".to_owned()])]);
 
     phone.update("tablet".into()).unwrap();
     phone.on(1).await.unwrap();
-    assert_eq!(there.get(42), ["tablet"]);
+    assert_eq!(there.get(42).unwrap(), ["tablet"]);
 
     drop(phone);
     assert!(here.is_empty());
@@ -44,7 +44,7 @@ async fn key_has_the_values_of_all_its_entries() {
     let Change::Put(42, mut devices) = next(&mut changes).await else {
         panic!("expected a `Put` for key 42")
     };
-    assert_eq!(devices, on_b.get(42));
+    assert_eq!(devices, on_b.get(42).unwrap());
     devices.sort();
     assert_eq!(devices, ["laptop", "phone"]);
     assert_eq!(on_a.len(), 1);
@@ -97,7 +97,7 @@ async fn entries_of_a_killed_node_are_not_those_of_its_next_run() {
     let node = cluster.restart(&node).await;
     let new = node.shared(ONLINE).track(7, "new".into()).unwrap();
     new.on(1).await.unwrap();
-    assert_eq!(online.entries(), [(7, vec!["new".to_owned()])]);
+    assert_eq!(online.entries().unwrap(), [(7, vec!["new".to_owned()])]);
     drop(old);
 }
 
@@ -113,7 +113,7 @@ async fn node_brings_its_entries_back_after_a_partition() {
     cluster.partition(&[&a], &[&b]);
     sleep(Duration::from_secs(60)).await;
     let keys = |online: &Presence<u64, String>| {
-        online.entries().into_iter().map(|(user, _)| user).collect::<Vec<_>>()
+        online.entries().unwrap().into_iter().map(|(user, _)| user).collect::<Vec<_>>()
     };
     assert_eq!((keys(&on_a), keys(&on_b)), (vec![1], vec![2]));
     // Changes made during the partition also arrive after it heals.
@@ -141,7 +141,7 @@ async fn newcomer_has_all_entries_when_it_is_synced() {
     let online = newcomer.shared(ONLINE);
     online.synced().await.unwrap();
     assert_eq!(online.len(), 5000);
-    assert!(online.entries().iter().all(|(_, devices)| devices.len() == 2));
+    assert!(online.entries().unwrap().iter().all(|(_, devices)| devices.len() == 2));
 }
 
 #[tokio::test(start_paused = true)]
@@ -159,18 +159,4 @@ async fn watch_starts_with_the_content_and_coalesces_unread_changes() {
     assert!(is_quiet(&mut changes).await);
     cluster.shutdown(&node).await.unwrap();
     assert_eq!(changes.next().await, None);
-}
-
-#[tokio::test(start_paused = true)]
-async fn entry_of_another_type_is_left_out() {
-    const NUMBERS: Key<Presence<u64, u64>> = Key::new("online");
-    let mut cluster = Cluster::new(8);
-    let (a, b) = (cluster.node("a").start().await, cluster.node("b").start().await);
-    let online = a.shared(ONLINE);
-    let mut changes = online.watch();
-    let number: Tracked<u64> = b.shared(NUMBERS).track(1, 7).unwrap();
-    let text = b.shared(ONLINE).track(2, "phone".into()).unwrap();
-    assert_eq!(next(&mut changes).await, Change::Put(2, vec!["phone".into()]));
-    assert_eq!((online.get(1), online.get(2)), (vec![], vec!["phone".to_owned()]));
-    drop((number, text));
 }

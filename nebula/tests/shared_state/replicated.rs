@@ -37,14 +37,14 @@ async fn counter_counts_what_all_nodes_add_at_the_same_time() {
     let (a, b) = (cluster.node("a").start().await, cluster.node("b").start().await);
     let (on_a, on_b) = (a.shared(HITS), b.shared(HITS));
     let mut changes = on_b.watch();
-    assert_eq!(next(&mut changes).await, 0);
+    assert_eq!(super::next_item(&mut changes).await, 0);
     for _ in 0..1000 {
         on_a.add(2).unwrap();
         on_b.add(-1).unwrap();
     }
     assert_eq!((on_a.get() % 2, on_b.get()), (0, -1000));
     converge(&[&a, &b], 1000, |node| node.shared(HITS).get()).await;
-    while next(&mut changes).await != 1000 {}
+    while super::next_item(&mut changes).await != 1000 {}
     assert!(is_quiet(&mut changes).await);
     on_a.add(1).unwrap().on(1).await.unwrap();
     assert_eq!(on_b.get(), 1001);
@@ -65,9 +65,9 @@ async fn objects_outlive_the_nodes_that_wrote_them() {
     b.shared(HITS).add(1).unwrap();
     for node in [&a, &c] {
         node.shared(HITS).synced().await.unwrap();
-        assert_eq!(node.shared(BANNER).get().as_deref(), Some("closed"));
-        assert_eq!(node.shared(BANNED).values(), [7]);
-        assert_eq!(node.shared(FLAGS).entries(), [("dark".to_owned(), 1)]);
+        assert_eq!(node.shared(BANNER).get().unwrap().as_deref(), Some("closed"));
+        assert_eq!(node.shared(BANNED).values().unwrap(), [7]);
+        assert_eq!(node.shared(FLAGS).entries().unwrap(), [("dark".to_owned(), 1)]);
         node.shared(HITS).add(10).unwrap();
     }
     converge(&[&a, &b, &c], 26, |node| node.shared(HITS).get()).await;
@@ -129,7 +129,7 @@ async fn nodes_converge_after_a_partition_in_which_both_sides_wrote() {
     cluster.heal();
     let expected = vec![("kept".to_owned(), 3), ("replaced".to_owned(), 2)];
     let sorted = |node: &Node| {
-        let mut entries = node.shared(FLAGS).entries();
+        let mut entries = node.shared(FLAGS).entries().unwrap();
         entries.sort();
         entries
     };
@@ -152,7 +152,7 @@ async fn change_that_reached_one_node_reaches_all_when_its_writer_has_crashed() 
     a.shared(FLAGS).insert("dark", 1).unwrap().on(1).await.unwrap();
     cluster.kill(a);
     cluster.heal();
-    let time = converge(&[b, c], Some(1), |node| node.shared(FLAGS).get("dark")).await;
+    let time = converge(&[b, c], Some(1), |node| node.shared(FLAGS).get("dark").unwrap()).await;
     assert!(time < Duration::from_secs(10), "{time:?}");
 }
 
@@ -170,7 +170,10 @@ async fn newcomer_fetches_what_is_longer_than_a_message() {
     assert_eq!(flags.len(), 5000);
     // Afterwards, the node receives individual changes.
     flags.insert(1, "b".into()).unwrap().on(1).await.unwrap();
-    assert_eq!(node.shared(Key::<Map<u64, String>>::new("texts")).get(1).as_deref(), Some("b"));
+    assert_eq!(
+        node.shared(Key::<Map<u64, String>>::new("texts")).get(1).unwrap().as_deref(),
+        Some("b")
+    );
 }
 
 #[tokio::test(start_paused = true)]

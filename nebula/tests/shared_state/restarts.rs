@@ -30,9 +30,9 @@ fn write(node: &Node, number: u32) {
 /// `last`.
 fn check(node: &Node, writes: u32, last: u32) {
     assert_eq!(node.shared(HITS).get(), i64::from(writes));
-    assert_eq!(node.shared(BANNER).get(), Some(format!("banner {last}")));
+    assert_eq!(node.shared(BANNER).get().unwrap(), Some(format!("banner {last}")));
     assert_eq!(node.shared(BANNED).len(), writes as usize);
-    assert_eq!(node.shared(FLAGS).entries().len(), writes as usize);
+    assert_eq!(node.shared(FLAGS).entries().unwrap().len(), writes as usize);
 }
 
 #[tokio::test(start_paused = true)]
@@ -73,7 +73,7 @@ async fn writes_of_short_lived_programs_survive() {
     join_all((1..).zip(tools).map(run)).await;
     assert_eq!(web.shared(HITS).get(), 11);
     assert_eq!(
-        web.shared(BANNED).values().into_iter().collect::<BTreeSet<_>>(),
+        web.shared(BANNED).values().unwrap().into_iter().collect::<BTreeSet<_>>(),
         (0..=10).collect()
     );
     assert_eq!(web.shared(FLAGS).len(), 11);

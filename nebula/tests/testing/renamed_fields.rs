@@ -1,29 +1,25 @@
 //! A renamed field never loses its value silently: the contract check reports it, and at run time
 //! it is logged or rejected, in every kind of message.
 
-use std::collections::BTreeSet;
 use std::fs;
 use std::panic::catch_unwind;
 use std::path::Path;
-use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
 use nebula::Service;
 use nebula::call::StoredCall;
-use nebula::extend::diagnostics::IncidentKind;
 use nebula::prelude::*;
 use nebula::testing::{assert_contract, assert_event_contract, run};
 use serde::{Deserialize, Serialize};
 use tempfile::tempdir;
-use test_support::CapturedLog;
 
 macro_rules! release {
-    ($release:ident, $(#[$serde:meta])* $field:ident $(, $option:ident)?) => {
+    ($release:ident, $(#[$serde:meta])* $field:ident) => {
         #[allow(dead_code)]
         mod $release {
             use super::*;
 
-            #[nebula::event($($option)?)]
+            #[nebula::event]
             #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
             pub(super) struct Query {
                 $(#[$serde])*
@@ -32,7 +28,7 @@ macro_rules! release {
 
             pub(super) const FIVE: Query = Query { $field: Some(5) };
 
-            #[service(global, $($option)?)]
+            #[service(global)]
             pub(super) trait Search {
                 #[api(idempotent)]
                 async fn argument(&self, query: Query) -> Option<u32>;
@@ -122,7 +118,6 @@ macro_rules! release {
 
 release!(old, max);
 release!(renamed, limit);
-release!(strict, limit, deny_dropped_fields);
 release!(
     first_step,
     #[serde(alias = "limit")]
@@ -131,8 +126,7 @@ release!(
 release!(
     second_step,
     #[serde(alias = "max")]
-    limit,
-    deny_dropped_fields
+    limit
 );
 
 type Check = fn(&Path);
@@ -177,11 +171,9 @@ fn contract_check_reports_a_rename_in_every_message() {
 }
 
 #[test]
-fn contract_check_accepts_only_the_intended_pair() {
+fn contract_check_accepts_no_rename_that_nodes_reject() {
     let intended = |file: String| file.replace("intended = []", r#"intended = ["max -> limit"]"#);
-    assert_eq!(reasons(old::SERVICE, renamed::SERVICE, intended), [""; 0]);
-    let other = |file: String| file.replace("intended = []", r#"intended = ["max -> top"]"#);
-    assert_eq!(reasons(old::SERVICE, renamed::SERVICE, other).len(), 5);
+    assert_eq!(reasons(old::SERVICE, renamed::SERVICE, intended).len(), 5);
 }
 
 #[test]
@@ -196,14 +188,14 @@ fn contract_check_accepts_a_rename_only_in_two_steps() {
 }
 
 #[test]
-fn contract_check_reports_a_new_field_that_a_strict_node_would_reject() {
-    #[nebula::event(name = "Sold", deny_dropped_fields)]
+fn contract_check_accepts_a_new_field_beside_an_omitted_one() {
+    #[nebula::event(name = "Sold")]
     #[derive(Deserialize, Serialize)]
     struct Before {
         #[serde(skip_serializing_if = "Option::is_none")]
         note: Option<String>,
     }
-    #[nebula::event(name = "Sold", deny_dropped_fields)]
+    #[nebula::event(name = "Sold")]
     #[derive(Deserialize, Serialize)]
     struct After {
         #[serde(skip_serializing_if = "Option::is_none")]
@@ -212,53 +204,16 @@ fn contract_check_reports_a_new_field_that_a_strict_node_would_reject() {
     }
     let before: Check = |path| assert_event_contract::<Before>(path);
     let reasons = reasons(before, |path| assert_event_contract::<After>(path), |file| file);
-    assert!(reasons.concat().contains("does not know `channel`"), "{reasons:?}");
-}
-
-/// The subjects of the node's incidents of dropped fields.
-async fn incidents(node: &Node) -> Vec<String> {
-    tokio::time::sleep(Duration::from_secs(2)).await;
-    let all = node.mesh().incidents().into_iter();
-    let dropped = all.filter(|incident| incident.kind == IncidentKind::DroppedField);
-    BTreeSet::from_iter(dropped.map(|incident| incident.subject)).into_iter().collect()
+    assert_eq!(reasons, [""; 0]);
 }
 
 #[test]
-fn dropped_value_is_logged_once_and_recorded_by_its_receiver() {
-    test_support::isolate!();
-    let log = CapturedLog::default();
-    let subscriber = tracing_subscriber::fmt().with_writer(log.clone());
-    let _guard = tracing::subscriber::set_default(subscriber.finish());
-    run(1, async |mut cluster| {
-        let server = cluster.node("server").serve(renamed::Index).start().await;
-        let client = cluster.node("client").start().await;
-        let mut events = server.subscribe::<renamed::Query>().await.unwrap();
-        let search = old::SearchClient::new(&client);
-        search.argument(old::Query { max: None }).await.unwrap();
-        assert_eq!(incidents(&server).await, [""; 0]);
-        for _ in 0..2 {
-            assert_eq!(search.argument(old::FIVE).await, Ok(None));
-            search.reply().await.unwrap();
-            search.error().await.unwrap_err();
-            search.upload(stream::iter([old::FIVE])).await.unwrap();
-            search.download().await.unwrap().next().await.unwrap().unwrap();
-            client.publish(old::FIVE).await.unwrap();
-            events.next().await.unwrap().unwrap();
-        }
-        assert_eq!(incidents(&server).await, ["Query", "Search.argument", "Search.upload"]);
-        assert_eq!(incidents(&client).await, ["Search.download", "Search.error", "Search.reply"]);
-    });
-    assert_eq!(log.lines("`max` is unknown, and the same struct lacks `limit`").len(), 3);
-    assert_eq!(log.lines("`limit` is unknown, and the same struct lacks `max`").len(), 3);
-}
-
-#[test]
-fn strict_server_rejects_what_would_lose_a_value() {
+fn server_rejects_what_would_lose_a_value() {
     run(1, async |mut cluster| {
         let server = cluster.node("server").start().await;
-        server.serve(strict::Index).await.unwrap();
-        let mut events = server.subscribe::<strict::Query>().await.unwrap();
-        let workers = server.subscribe::<strict::Query>().group("workers");
+        server.serve(renamed::Index).await.unwrap();
+        let mut events = server.subscribe::<renamed::Query>().await.unwrap();
+        let workers = server.subscribe::<renamed::Query>().group("workers");
         let _worker = workers.each(async |_| ()).await.unwrap();
         let client = cluster.node("client").start().await;
         cluster.settle().await;
@@ -274,34 +229,38 @@ fn strict_server_rejects_what_would_lose_a_value() {
         }
         client.publish(old::FIVE).acknowledged().await.unwrap_err();
         assert!(events.next().await.unwrap().is_err());
-        assert_eq!(incidents(&server).await, ["Query", "Search.argument", "Search.upload"]);
     });
 }
 
 #[test]
-fn strict_caller_rejects_a_server_before_the_method_runs() {
+fn caller_rejects_a_server_before_the_method_runs() {
     run(1, async |mut cluster| {
         let _server = cluster.node("server").serve(old::Index).start().await;
         let client = cluster.node("client").start().await;
-        let error = strict::SearchClient::new(&client).reply().await.unwrap_err();
-        assert!(error.executed() == Executed::No && error.to_string().contains("`max`"), "{error}");
+        let search = renamed::SearchClient::new(&client);
+        let errors = [
+            search.reply().await.unwrap_err().to_string(),
+            format!("{:?}", search.error().await.unwrap_err()),
+            search.download().await.unwrap_err().to_string(),
+        ];
+        assert!(errors.iter().all(|error| error.contains("`max`")), "{errors:?}");
+        assert_eq!(search.reply().await.unwrap_err().executed(), Executed::No);
     });
 }
 
 #[test]
 fn rename_in_two_steps_keeps_the_value() {
     run(1, async |mut cluster| {
-        let server = cluster.node("server").serve(first_step::Index).start().await;
+        let _server = cluster.node("server").serve(first_step::Index).start().await;
         let client = cluster.node("client").start().await;
         let search = second_step::SearchClient::new(&client);
         assert_eq!(search.argument(second_step::FIVE).await, Ok(Some(5)));
         assert_eq!(search.reply().await, Ok(vec![second_step::FIVE]));
-        assert_eq!([incidents(&server).await, incidents(&client).await].concat(), [""; 0]);
     });
 }
 
 macro_rules! flattened_release {
-    ($release:ident, $field:ident, $($option:tt)*) => {
+    ($release:ident, $field:ident) => {
         #[allow(dead_code)]
         mod $release {
             use super::*;
@@ -312,7 +271,7 @@ macro_rules! flattened_release {
                 $field: u32,
             }
 
-            #[nebula::event($($option)*)]
+            #[nebula::event]
             #[derive(Clone, Debug, Deserialize, Serialize)]
             pub(super) struct Query {
                 tenant: u32,
@@ -320,30 +279,17 @@ macro_rules! flattened_release {
                 page: Option<Page>,
             }
 
-            pub(super) const FIVE: Query = Query { tenant: 1, page: Some(Page { from: 2, $field: 5 }) };
             pub(super) const EVENT: Check = |path| assert_event_contract::<Query>(path);
-
-            #[service(global, $($option)*)]
-            pub(super) trait Pages {
-                #[api]
-                async fn has_page(&self, query: Query) -> bool {
-                    query.page.is_some()
-                }
-            }
-
-            pub(super) struct Index;
-
-            impl Pages for Index {}
         }
     };
 }
 
-flattened_release!(flat_old, max,);
-flattened_release!(flat_strict, limit, deny_dropped_fields = "strict");
+flattened_release!(flat_old, max);
+flattened_release!(flat_renamed, limit);
 
 #[test]
 fn contract_check_reports_a_rename_in_a_flattened_option() {
-    let reasons = reasons(flat_old::EVENT, flat_strict::EVENT, |file| file).concat();
+    let reasons = reasons(flat_old::EVENT, flat_renamed::EVENT, |file| file).concat();
     assert!(reasons.contains("`max` was removed and `limit` was added"), "{reasons}");
     assert!(reasons.contains("`from` is lost"), "{reasons}");
 }
@@ -355,23 +301,4 @@ fn contract_check_says_that_it_cannot_check_all_fields_of_flatten() {
         let report = panic.unwrap_err().downcast::<String>().unwrap();
         assert_eq!(report.contains("cannot check"), has_flatten, "{report}");
     }
-}
-
-#[test]
-fn strict_option_rejects_a_value_that_flatten_ignores() {
-    run(1, async |mut cluster| {
-        let server = cluster.node("server").serve(flat_strict::Index).start().await;
-        let mut events = server.subscribe::<flat_strict::Query>().await.unwrap();
-        let old = cluster.node("old").start().await;
-        let new = cluster.node("new").start().await;
-        cluster.settle().await;
-        let error = flat_old::PagesClient::new(&old).has_page(flat_old::FIVE).await.unwrap_err();
-        assert!(
-            error.executed() == Executed::No && error.to_string().contains("`flatten`"),
-            "{error}"
-        );
-        old.publish(flat_old::FIVE).await.unwrap();
-        assert!(events.next().await.unwrap().is_err());
-        assert_eq!(flat_strict::PagesClient::new(&new).has_page(flat_strict::FIVE).await, Ok(true));
-    });
 }

@@ -6,13 +6,6 @@ pub const fn method_id(service: &str, method: &str) -> u64 {
     fnv1a(fnv1a(hash, b"/"), method.as_bytes())
 }
 
-/// The key of a signature: the 64-bit FNV-1a hash of the normalised signature and its version,
-/// little-endian.
-pub const fn signature_key(signature: &str, version: u32) -> [u8; 8] {
-    let hash = fnv1a(FNV_OFFSET, signature.as_bytes());
-    fnv1a(hash, &version.to_le_bytes()).to_le_bytes()
-}
-
 /// The FNV offset basis: the hash of empty input.
 pub const FNV_OFFSET: u64 = 0xcbf2_9ce4_8422_2325;
 const FNV_PRIME: u64 = 0x0000_0100_0000_01b3;

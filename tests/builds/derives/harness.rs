@@ -11,9 +11,8 @@ use std::process::ExitCode;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use nebula_codec::Format;
-use nebula_codec::dropped_fields::watch;
 use nebula_codec::shape::shape_of;
-use nebula_codec::wire::{Wire, decode, encode};
+use nebula_codec::wire::{Wire, decode_message, encode_message};
 
 const VALUES_PER_TYPE: u64 = 64;
 
@@ -68,15 +67,10 @@ fn send<T: Wire + Random + Debug + PartialEq>(
     let sent = T::random(&mut rng.clone());
     let mut bytes = Vec::new();
     let mut arrived = None;
-    let mut receive = |bytes: &[u8]| arrived = decode::<T>(bytes, format).ok();
-    match encode(&sent, format, &mut bytes) {
+    match encode_message(&sent, format, &mut bytes) {
         Err(error) if error.needs_names() => return send::<T>(rng, Format::Cbor),
         Err(_) => {}
-        Ok(()) => {
-            if let ((), Some(dropped)) = watch(|| receive(&bytes)) {
-                return Err(format!("{dropped}\n  sent {sent:?}"));
-            }
-        }
+        Ok(()) => arrived = decode_message::<T>(&bytes, format).ok(),
     }
     let expected = serde_json::to_vec(&sent).and_then(|json| serde_json::from_slice(&json)).ok();
     if arrived != expected {

@@ -70,10 +70,11 @@ async fn print_changes(online: Presence<String, String>) {
     while let Some(change) = changes.next().await {
         // `Safe` escapes control characters, which could manipulate the terminal.
         match change {
-            Change::Put(name, places) => {
+            Ok(Change::Put(name, places)) => {
                 println!("{} is online: {}", Safe(&name), Safe(&places.join(", ")));
             }
-            Change::Gone(name) => println!("{} has left", Safe(&name)),
+            Ok(Change::Gone(name)) => println!("{} has left", Safe(&name)),
+            Err(error) => eprintln!("{error}"),
         }
     }
 }
@@ -89,7 +90,7 @@ async fn events(
     let events = online.watch().map(move |change| {
         // The stream owns the entry, and is dropped when the page is closed.
         let _ = &here;
-        sse::Event::default().json_data(match change {
+        sse::Event::default().json_data(match change.map_err(axum::Error::new)? {
             Change::Put(name, places) => (name, places),
             Change::Gone(name) => (name, Vec::new()),
         })

@@ -155,9 +155,18 @@ fn no_node_error(target: &TargetCluster, reason: &str) -> CommandError {
 /// Waits until the node snapshot has caught up with membership, which it lags slightly.
 async fn wait_for_snapshot(node: &Node) {
     // Polls, because `Node` offers no notification for a new snapshot.
-    while node.nodes().len() < node.membership().view().nodes().len() {
+    while node.nodes().len() < node.membership().view().nodes().len()
+        || without_labels(node).is_some()
+    {
         sleep(Duration::from_millis(5)).await;
     }
+}
+
+/// The name of a node whose labels have not reached the snapshot, so that no selector can judge it.
+pub(crate) fn without_labels(node: &Node) -> Option<String> {
+    let nodes = node.nodes();
+    let mut pending = nodes.iter().filter(nebula::extend::inspect::awaits_labels);
+    pending.next().map(|other| other.name().to_owned())
 }
 
 /// Returns the builder for a visible member.

@@ -86,7 +86,6 @@ finding_ids! {
     }
     "contracts" {
         ContractConflict = "contract-conflict": "Different traits have the same name",
-        DroppedField = "dropped-field": "A field was dropped while another got its default",
         ProviderExcluded = "provider-excluded": "A provider does not match its contract's selector",
     }
     "signatures" {
@@ -291,7 +290,7 @@ mod tests {
             no-seed cluster-provisional node-unresponsive node-needs-relay node-indirect no-response \
             node-lost node-exited node-replaced departures-unknown node-drained crash-loop \
             partial-partition no-tcp-link cpu-saturated memory-saturated duplicate-name \
-            duplicate-key duplicate-address loopback-address clock-skew contract-conflict dropped-field \
+            duplicate-key duplicate-address loopback-address clock-skew contract-conflict \
             mixed-signatures topology-conflict node-rejected peer-not-admitted \
             secret-not-accepted secret-rotating certificate-migration \
             certificate-rejected certificate-expiring certificate-flawed node-distrusted ca-untrusted \

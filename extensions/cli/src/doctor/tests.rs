@@ -97,7 +97,6 @@ fn warning_is_a_problem_while_ongoing_and_then_expires() {
         ("no_lease", (20, 1), Some("✗ failures: a cannot get the lease `X`: why…arbiter")),
         ("resynchronized", (1, 1), None),
         ("readiness_overdue", (20, 1), Some("! failures: the readiness check of…`ready` hook")),
-        ("dropped_field", (80_000, 80_000), Some("! contracts: `X` may have lost data…alias")),
         ("storage", (1, 1), Some("✗ storage")),
         ("denied", (1, 1), Some("! policy: denied by a: X: why")),
         ("would_deny", (1, 1), Some("! policy: would be denied by a: X: why…add a rule")),
@@ -121,20 +120,6 @@ fn peer_with_an_unsupported_wire_version_is_to_be_upgraded() {
         incident["cause"] = json!("incompatible_version");
         assert_found(&snapshot(json!({ "incidents": [incident] }), Vec::new()), &[expected]);
     }
-}
-
-#[test]
-fn rejected_messages_are_no_data_loss_and_displace_none() {
-    let mut incidents = vec![incident("dropped_field", "S.m0", (30, 30))];
-    for number in 0..10 {
-        let mut rejected = incident("dropped_field", &format!("S.m{number}"), (1, 1));
-        rejected["detail"] = "`max` is unknown, which `deny_dropped_fields` rejects".into();
-        incidents.push(rejected);
-    }
-    let mut expected = vec!["`S.m0` may have lost data"];
-    expected.extend(["a rejected a message of"; 4]);
-    expected.push("6 more findings");
-    assert_found(&snapshot(json!({ "incidents": incidents }), Vec::new()), &expected);
 }
 
 #[test]

@@ -57,7 +57,6 @@ pub(crate) fn incident_rows(
                     *node
                 }
                 IncidentKind::Refused | IncidentKind::MissingImport => &incident.detail,
-                kind if is_prevented_loss(kind, &incident.detail) => "rejected",
                 _ => "",
             };
             let key = (incident.kind, &incident.subject, discriminator);
@@ -116,12 +115,6 @@ fn membership_rows(history: &ClusterHistory) -> Vec<IncidentRow> {
         }
     }
     rows
-}
-
-/// Whether `deny_dropped_fields` rejected a message, so that no data was lost. Nodes report that
-/// with the same kind as a real loss and without a cause, so only the text tells them apart.
-fn is_prevented_loss(kind: IncidentKind, detail: &str) -> bool {
-    kind == IncidentKind::DroppedField && detail.contains("`deny_dropped_fields` rejects")
 }
 
 /// Whether seeds or relays were unresponsive only as briefly as is normal while nodes start.
@@ -195,17 +188,11 @@ impl IncidentRow {
 
     /// Whether the incident concerns the node or service `name`, or a method of that service.
     pub(crate) fn is_about(&self, name: &str) -> bool {
-        use IncidentKind::{DroppedField, HeldThread, Overloaded, Stalled};
-        let is_method_incident =
-            matches!(self.kind, Overloaded | HeldThread | Stalled | DroppedField);
+        use IncidentKind::{HeldThread, Overloaded, Stalled};
+        let is_method_incident = matches!(self.kind, Overloaded | HeldThread | Stalled);
         let service =
             self.subject.rsplit_once('.').filter(|_| is_method_incident).map(|(name, _)| name);
         self.subject == name || service == Some(name)
-    }
-
-    /// Whether a message was rejected, because it would have lost a field.
-    pub(crate) fn is_prevented_loss(&self) -> bool {
-        is_prevented_loss(self.kind, &self.detail)
     }
 
     /// Merges in an incident that ended earlier.
@@ -327,12 +314,6 @@ impl IncidentRow {
             }
             IncidentKind::Denied => format!("denied by {nodes}: {subject}: {detail}"),
             IncidentKind::WouldDeny => format!("would be denied by {nodes}: {subject}: {detail}"),
-            IncidentKind::DroppedField if self.is_prevented_loss() => {
-                format!("{nodes} rejected a message of `{subject}`{times}: {detail}")
-            }
-            IncidentKind::DroppedField => {
-                format!("`{subject}` may have lost data on {nodes}{times}: {detail}")
-            }
             _ => format!("{nodes}: {subject} {detail}"),
         }
     }

@@ -19,8 +19,6 @@ pub(crate) const COMPONENTS_PREFIX: &str = "#/components/schemas/";
 pub(crate) const ALIASES_KEYWORD: &str = "x-aliases";
 /// The keyword that lists the optional fields that a struct always serializes.
 const ALWAYS_SERIALIZED_KEYWORD: &str = "x-serialized";
-/// Marks the `description` of a schema that accepts more values than its type.
-pub(crate) const UNDESCRIBED_MARKER: &str = "Not described: ";
 
 type Keywords = Map<String, Value>;
 

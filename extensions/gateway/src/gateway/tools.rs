@@ -58,15 +58,11 @@ impl Gateway {
 
     /// Sets whether the arguments of a tool are compared with their schema. Enabled by default.
     ///
-    /// The gateway then parses JSON that a host has sent as a string, rejects a call with a
-    /// misspelled field, and tells the model about other unknown fields. When disabled, the service
-    /// receives the arguments verbatim.
+    /// The gateway then parses JSON that a host has sent as a string. When disabled, the service
+    /// receives the arguments verbatim. Either way, the service rejects an unknown field.
     ///
     /// A string such as `"5"` is parsed only where the schema accepts no such string, so an id
-    /// above 2⁵³ can keep its digits. A field is misspelled if it is unknown and resembles an
-    /// absent one, such as `due_on` for `dueOn`. An `alias` counts as known, unless its struct
-    /// derives `JsonSchema`, or is inside `flatten`, `tag` or `untagged`. An unknown argument
-    /// always fails the call.
+    /// above 2⁵³ can keep its digits.
     ///
     /// `nebula gateway` has `--no-check-tool-arguments`.
     pub fn check_tool_arguments(mut self, enabled: bool) -> Self {

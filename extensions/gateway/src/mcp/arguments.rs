@@ -1,13 +1,8 @@
-//! Compares the arguments of a tool call with their schema, to undo what hosts do to them and to
-//! catch what serde would ignore.
-//!
-//! - Some hosts send objects, arrays and numbers as strings of JSON. Such a string is parsed, but
-//!   only where the schema does not accept it as a string.
-//! - A field that looks like a misspelling of an absent one fails the call. The model is told about
-//!   other unknown fields.
+//! Undoes what some hosts do to the arguments of a tool: they send objects, arrays and numbers as strings
+//! of JSON. Such a string is parsed, but only where the schema does not accept it as a string.
 //!
 //! Everything else is left to the service, and numbers keep their digits. The work per call is
-//! bounded: what lies beyond [`MAX_STEPS`] or [`MAX_DEPTH`] is passed on unchecked.
+//! bounded: what lies beyond [`MAX_STEPS`] or [`MAX_DEPTH`] is passed on unchanged.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
@@ -15,56 +10,31 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use nebula::Status;
-use nebula::extend::util::closest;
 use nebula::nodes::SchemaDefinitions;
 use serde::de::{Deserializer as _, MapAccess, Visitor};
 use serde_json::Value;
 use serde_json::value::RawValue;
 
-use crate::dialect::{ALIASES_KEYWORD, UNDESCRIBED_MARKER, ref_name};
+use crate::dialect::ref_name;
 
 /// The maximum number of comparisons of a value with a subschema.
 const MAX_STEPS: usize = 100_000;
 /// The maximum nesting depth that is checked. Each level parses its content again.
 const MAX_DEPTH: usize = 16;
-/// The maximum number of unknown fields that are reported, and the length of each in bytes.
-const MAX_REPORTED_FIELDS: usize = 8;
-const MAX_PATH_BYTES: usize = 200;
 
-/// Arguments that may be passed to the method.
-pub(super) struct CheckedArguments {
-    pub(super) arguments: Box<RawValue>,
-    /// A warning for the model.
-    pub(super) warning: Option<String>,
-}
-
-/// Checks an object of arguments. Fails if a field is misspelled.
-pub(super) fn check(
+/// Returns an object of arguments without the strings of JSON.
+pub(super) fn unquote(
     provided: Box<RawValue>,
     schema: &Value,
     definitions: &SchemaDefinitions,
-) -> Result<CheckedArguments, Status> {
-    let mut checker =
-        Checker { definitions, steps: 0, misspelled: Vec::new(), unknown: Vec::new() };
-    let changed = checker.check_value(&provided, vec![schema], "", 0);
-    if !checker.misspelled.is_empty() {
-        return Err(Status::bad_request(checker.misspelled.join("; ")));
-    }
-
-    let warning = (!checker.unknown.is_empty()).then(|| {
-        let fields = checker.unknown.join("`, `");
-        format!("Warning: not in the input schema, and probably ignored: `{fields}`")
-    });
-    let arguments = changed.and_then(|json| RawValue::from_string(json).ok()).unwrap_or(provided);
-    Ok(CheckedArguments { arguments, warning })
+) -> Box<RawValue> {
+    let changed = Checker { definitions, steps: 0 }.check_value(&provided, vec![schema], 0);
+    changed.and_then(|json| RawValue::from_string(json).ok()).unwrap_or(provided)
 }
 
 struct Checker<'s> {
     definitions: &'s SchemaDefinitions,
     steps: usize,
-    misspelled: Vec<String>,
-    unknown: Vec<String>,
 }
 
 impl<'s> Checker<'s> {
@@ -73,7 +43,6 @@ impl<'s> Checker<'s> {
         &mut self,
         value: &RawValue,
         schemas: Vec<&'s Value>,
-        path: &str,
         depth: usize,
     ) -> Option<String> {
         if depth > MAX_DEPTH || !value.get().starts_with(['"', '[', '{']) {
@@ -81,7 +50,7 @@ impl<'s> Checker<'s> {
         }
         let variants = self.variants(schemas)?;
         if !value.get().starts_with('"') {
-            return self.check_container(value, &variants, path, depth);
+            return self.check_container(value, &variants, depth);
         }
         if variants.iter().any(|variant| accepts(variant, value)) {
             return None;
@@ -93,7 +62,7 @@ impl<'s> Checker<'s> {
         if !variants.iter().any(|variant| accepts(variant, inner)) {
             return None;
         }
-        self.check_container(inner, &variants, path, depth).or_else(|| Some(inner.get().to_owned()))
+        self.check_container(inner, &variants, depth).or_else(|| Some(inner.get().to_owned()))
     }
 
     /// Resolves references and unions. Returns `None` if any value may match.
@@ -126,13 +95,12 @@ impl<'s> Checker<'s> {
         &mut self,
         value: &RawValue,
         variants: &[&'s Value],
-        path: &str,
         depth: usize,
     ) -> Option<String> {
         let variants = variants.iter().copied().filter(|variant| accepts(variant, value));
         match value.get().as_bytes().first()? {
-            b'[' => self.check_array(value, &Vec::from_iter(variants), path, depth + 1),
-            b'{' => self.check_object(value, variants.collect(), path, depth + 1),
+            b'[' => self.check_array(value, &Vec::from_iter(variants), depth + 1),
+            b'{' => self.check_object(value, variants.collect(), depth + 1),
             _ => None,
         }
     }
@@ -141,7 +109,6 @@ impl<'s> Checker<'s> {
         &mut self,
         value: &RawValue,
         variants: &[&'s Value],
-        path: &str,
         depth: usize,
     ) -> Option<String> {
         let items: Vec<&RawValue> = serde_json::from_str(value.get()).ok()?;
@@ -150,12 +117,7 @@ impl<'s> Checker<'s> {
             let schemas = variants.iter().map(|array| {
                 array.get("prefixItems").and_then(|list| list.get(index)).or(array.get("items"))
             });
-            self.check_value(
-                item,
-                schemas.collect::<Option<_>>()?,
-                &format!("{path}[{index}]"),
-                depth,
-            )
+            self.check_value(item, schemas.collect::<Option<_>>()?, depth)
         });
         let changed: Vec<_> = changed.collect();
         if changed.iter().all(Option::is_none) {
@@ -171,7 +133,6 @@ impl<'s> Checker<'s> {
         &mut self,
         value: &RawValue,
         mut variants: Vec<&'s Value>,
-        path: &str,
         depth: usize,
     ) -> Option<String> {
         let entries =
@@ -187,18 +148,12 @@ impl<'s> Checker<'s> {
 
         let mut changed = Vec::new();
         for (name, field) in &entries {
-            let path = if path.is_empty() { name.clone() } else { format!("{path}.{name}") };
-            let path = path.get(..path.floor_char_boundary(MAX_PATH_BYTES)).unwrap_or_default();
             let schemas = variants.iter().filter_map(|variant| {
                 let additional_properties =
                     variant.get("additionalProperties").filter(|schema| schema.is_object());
                 property(variant, name).or(additional_properties)
             });
-            let schemas: Vec<_> = schemas.collect();
-            if schemas.is_empty() {
-                self.record_unknown_field(name, path, &variants, &entries);
-            }
-            changed.push(self.check_value(field, schemas, path, depth));
+            changed.push(self.check_value(field, schemas.collect(), depth));
         }
         if changed.iter().all(Option::is_none) {
             return None;
@@ -209,57 +164,6 @@ impl<'s> Checker<'s> {
         });
         Some(format!("{{{}}}", Vec::from_iter(entries).join(",")))
     }
-
-    /// Records a field that no variant lists, if the service would silently ignore it.
-    fn record_unknown_field(
-        &mut self,
-        name: &str,
-        path: &str,
-        variants: &[&Value],
-        provided: &[Entry<'_>],
-    ) {
-        let may_accept = |variant: &&Value| {
-            let aliases = variant.get(ALIASES_KEYWORD).and_then(Value::as_array);
-            let text = variant.get("description").and_then(Value::as_str);
-            aliases.is_some_and(|list| list.iter().any(|alias| alias == name))
-                || text.is_some_and(|text| text.contains(UNDESCRIBED_MARKER))
-                || variant.get("properties").is_none()
-                || variant.get("patternProperties").is_some()
-                || variant.get("additionalProperties") == Some(&Value::Bool(true))
-        };
-        // The service rejects an unknown field of a closed object, and lists the known ones.
-        let is_closed =
-            |variant: &&Value| variant.get("additionalProperties") == Some(&Value::Bool(false));
-        let is_full = self.misspelled.len() + self.unknown.len() >= MAX_REPORTED_FIELDS;
-        if is_full || variants.iter().any(may_accept) || variants.iter().all(is_closed) {
-            return;
-        }
-
-        let provided: BTreeSet<_> = provided.iter().map(|(name, _)| name).collect();
-        let known =
-            variants.iter().filter_map(|variant| variant.get("properties")?.as_object()).flatten();
-        let absent = known.map(|(name, _)| name).filter(|name| !provided.contains(name));
-        match closest_field(name, absent) {
-            Some(suggestion) => {
-                self.misspelled.push(format!("unknown field `{path}`; use `{suggestion}`"))
-            }
-            None => self.unknown.push(path.to_owned()),
-        }
-    }
-}
-
-/// The known name that differs from `name` only in case, in separators or by a typo.
-fn closest_field<'k>(name: &str, known: impl Iterator<Item = &'k String>) -> Option<&'k String> {
-    let normalize = |name: &str| name.replace(['_', '-', ' '], "").to_lowercase();
-    let name = normalize(name);
-    let known = Vec::from_iter(known.map(|field| (normalize(field), field)));
-    // Short names must match exactly, because unrelated ones are often two edits apart.
-    let candidates = known.iter().map(|(normal, _)| normal.as_str());
-    let found = closest(
-        &name,
-        candidates.filter(|normal| *normal == name || normal.len().min(name.len()) > 3),
-    )?;
-    known.iter().find(|(normal, _)| *normal == found).map(|(_, original)| *original)
 }
 
 fn property<'s>(schema: &'s Value, name: &str) -> Option<&'s Value> {

@@ -28,7 +28,6 @@ use serde::Serialize;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
-use self::arguments::CheckedArguments;
 use self::cancellation::{RequestKey, RequestsInFlight, new_session_id};
 use self::message::{HANDSHAKE_VERSIONS, Message, ProtocolFamily, RpcError, versions};
 pub use self::options::Tool;
@@ -251,13 +250,8 @@ impl McpServer {
             request.continue_trace(&parent, &state);
         }
 
-        // Invalid arguments are reported like a failure of the tool.
-        let (arguments, warning) = match self.check_arguments(tool, arguments).await {
-            Ok(checked) => (Ok(checked.arguments), checked.warning),
-            Err(status) => (Err(status), None),
-        };
-
-        let call = async { tool::call(tool, arguments?, &mut request, self.reader.max_body).await };
+        let arguments = self.check_arguments(tool, arguments).await;
+        let call = tool::call(tool, arguments, &mut request, self.reader.max_body);
         let (text, structured, failure) = match call.await {
             Ok(result) => (result.get().to_owned(), Some(result), None),
             // The model reads this error, and can fix its arguments or retry.
@@ -268,8 +262,7 @@ impl McpServer {
             }
         };
 
-        let content = [text].into_iter().chain(warning);
-        let content = Value::from_iter(content.map(|text| json!({ "type": "text", "text": text })));
+        let content = json!([{ "type": "text", "text": text }]);
         let fields = json!({ "content": content, "isError": structured.is_none() });
         Ok(RpcResult { fields, structured, failure })
     }
@@ -279,18 +272,18 @@ impl McpServer {
         &self,
         tool: &ExposedMethod,
         unchecked: Box<RawValue>,
-    ) -> Result<CheckedArguments, Status> {
+    ) -> Box<RawValue> {
         if self.settings.checks_arguments
             && let Some(service) = tool.descriptions.get(&tool.service).await
             && let Some(method) = tool.find(Some(&service))
         {
-            return arguments::check(
+            return arguments::unquote(
                 unchecked,
                 &crate::openapi::arguments(method),
                 &service.definitions,
             );
         }
-        Ok(CheckedArguments { arguments: unchecked, warning: None })
+        unchecked
     }
 }
 

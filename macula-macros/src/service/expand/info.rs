@@ -22,7 +22,7 @@ pub(super) fn method_info(service: &ServiceTrait, method: &ApiMethod) -> TokenSt
     let options = &method.options;
     let call_settings = &method.options.call_settings;
     let mut builder = quote! {
-        __nebula::MethodInfo::new(#service_name, #name, #signature).index(#index)
+        __nebula::method_info::<Self>(#service_name, #name, #signature, #index)
     };
     let arguments: Vec<_> =
         method.values().map(|argument| argument.name.unraw().to_string()).collect();
@@ -46,7 +46,6 @@ pub(super) fn method_info(service: &ServiceTrait, method: &ApiMethod) -> TokenSt
     builder.extend(integer_setter("max_extensions", call_settings.max_extensions));
     builder.extend(options.spawn.then(|| quote!(.spawn())));
     builder.extend(options.run_to_completion.then(|| quote!(.run_to_completion())));
-    builder.extend(service.args.deny_dropped_fields.as_ref().map(|deny| quote!(.#deny())));
     builder.extend(integer_setter("version", options.version));
     builder
 }

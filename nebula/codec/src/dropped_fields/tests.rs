@@ -6,17 +6,17 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::Format;
-use crate::dropped_fields::{strict_if, watch};
-use crate::wire::{Wire, decode};
+use crate::wire::{Wire, decode, decode_message};
 use crate::write::write;
 
 /// Decodes `sent` as a `T`, and returns the names that the report quotes.
 fn dropped<T: Wire>(sent: Value) -> Option<String> {
     let mut bytes = Vec::new();
     write(&sent, Format::Cbor, &mut bytes).unwrap();
-    let (decoded, found) = watch(|| decode::<T>(&bytes, Format::Cbor));
-    decoded.unwrap();
-    found.map(|found| Vec::from_iter(found.to_string().split('`').skip(1).step_by(2)).join(" "))
+    decode::<T>(&bytes, Format::Cbor).unwrap();
+    let error = decode_message::<T>(&bytes, Format::Cbor).err()?.to_string();
+    let (names, _advice) = error.split_once(", so ").unwrap();
+    Some(Vec::from_iter(names.split('`').skip(1).step_by(2)).join(" "))
 }
 
 #[derive(Deserialize, Serialize)]
@@ -161,37 +161,6 @@ fn difference_after_encoding_is_no_proof_of_a_loss() {
     let reordered = json!([{ "Group": 2 }, { "User": 1 }]);
     assert_eq!(dropped::<std::collections::BTreeSet<Grant>>(reordered), None);
     assert_eq!(dropped::<Entry>(json!({ "type": "Paid", "rebate": 5 })), None);
-}
-
-#[test]
-fn strict_check_finds_the_renames_that_flatten_hides() {
-    #[derive(Deserialize, Serialize)]
-    struct Outer<T> {
-        #[serde(alias = "client")]
-        tenant: u32,
-        #[serde(skip_serializing_if = "Option::is_none")]
-        note: Option<u32>,
-        #[serde(flatten)]
-        inner: T,
-    }
-    #[derive(Deserialize, Serialize)]
-    struct Omitted {
-        #[serde(skip_serializing_if = "Option::is_none")]
-        limit: Option<u32>,
-    }
-    #[derive(Deserialize, Serialize)]
-    struct Required {
-        limit: u32,
-    }
-    for check in [dropped::<Vec<Outer<Omitted>>>, dropped::<Vec<Outer<Option<Required>>>>] {
-        let renamed = json!([{"tenant": 1}, {"client": 1, "max": 5}]);
-        assert_eq!(check(renamed.clone()), None, "the sender may have added the field");
-        assert_eq!(strict_if(true, || check(renamed)).as_deref(), Some("max flatten"));
-        let intact = json!([{"client": 1, "limit": 5, "new": null}, {"tenant": 1, "note": 2}]);
-        assert_eq!(strict_if(true, || check(intact)), None);
-    }
-    let collected = || dropped::<Outer<BTreeMap<String, u32>>>(json!({"tenant": 1, "max": 5}));
-    assert_eq!(strict_if(true, collected), None);
 }
 
 #[test]

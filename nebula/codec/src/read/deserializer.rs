@@ -7,11 +7,12 @@ use serde::de::{Deserializer, Error as _, Expected, Visitor};
 use super::entries::{EntryReader, VariantReader};
 use super::packed::{is_byte_array, visit_each_byte};
 use super::raw_json::RAW_VALUE;
+use super::visitors::keeps_duplicates;
 use super::{ReadError, Result, ValueReader};
-use crate::Format;
 use crate::cbor::{self, CborToken, take_array, unexpected};
 use crate::read::notes;
 use crate::read::probe::samples::TypeKind;
+use crate::{Format, SAFE_DEPTH};
 
 /// Scalars. `$fast` is inlined, and reads valid postcard. If it returns `None`, it has consumed
 /// nothing, and a function that all fields of the type share handles CBOR, probing and errors.
@@ -67,6 +68,12 @@ impl<'de> Deserializer<'de> for &mut ValueReader<'de> {
             CborToken::Null => visitor.visit_unit(),
             CborToken::Text(text) => visitor.visit_borrowed_str(text),
             CborToken::Bytes(bytes) => visitor.visit_borrowed_bytes(bytes),
+            // serde may buffer such a value, and then decodes it out of the reader's sight.
+            CborToken::Array(_) | CborToken::Map(_)
+                if self.depth > SAFE_DEPTH && !self.is_skipping =>
+            {
+                Err(too_deep_to_buffer())
+            }
             CborToken::Array(length) => self.read_list(length, visitor),
             CborToken::Map(length) => self.read_unnamed_map(length, visitor),
             CborToken::Some => {
@@ -197,7 +204,10 @@ impl<'de> Deserializer<'de> for &mut ValueReader<'de> {
 
     fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
         if !self.is_postcard() {
-            return self.cbor_list(visitor);
+            if keeps_duplicates::<V::Value>() {
+                return self.cbor_list(visitor);
+            }
+            return self.read_unique(|reader| reader.cbor_list(visitor));
         }
         self.begin_container::<V>(TypeKind::List, &[], 0)?;
         let length = self.read_length()?;
@@ -238,7 +248,7 @@ impl<'de> Deserializer<'de> for &mut ValueReader<'de> {
             return Ok(self.end_container(value));
         }
         let length = self.read_map_head(&visitor)?;
-        self.read_unnamed_map(length, visitor)
+        self.read_unique(|reader| reader.read_unnamed_map(length, visitor))
     }
 
     #[inline]
@@ -289,8 +299,11 @@ impl<'de> Deserializer<'de> for &mut ValueReader<'de> {
         notes::note_unknown(self.bytes.len());
         // The parts of an ignored value do not count.
         let ignored_entries = self.ignored_entries + 1;
+        let was_skipping = std::mem::replace(&mut self.is_skipping, true);
         let value = self.deserialize_any(visitor);
+        self.is_skipping = was_skipping;
         self.ignored_entries = ignored_entries;
+        self.all_ignored_entries += 1;
         value
     }
 
@@ -340,4 +353,12 @@ impl<'de> ValueReader<'de> {
             item => Err(ReadError::invalid_type(unexpected(item), &visitor)),
         }
     }
+}
+
+#[cold]
+fn too_deep_to_buffer() -> ReadError {
+    ReadError::new(format!(
+        "value is nested deeper than {SAFE_DEPTH} levels, which is the limit for `flatten`, `tag`, \
+         `untagged` and `serde_json::Value`"
+    ))
 }

@@ -14,7 +14,7 @@ mod packed;
 pub(crate) mod probe;
 mod raw_json;
 mod scalars;
-pub(crate) mod split;
+pub mod split;
 mod visitors;
 
 use std::any::type_name;
@@ -27,10 +27,13 @@ use self::probe::TypeProbe;
 use self::probe::samples::TypeKind;
 use crate::cbor::{self, CborToken, unexpected};
 pub use crate::error::ReadError;
-use crate::{Format, MAX_DEPTH};
+use crate::{Format, MAX_DEPTH, SAFE_DEPTH, suspect};
 
 /// The maximum number of zero-byte elements in a message.
 const MAX_EMPTY_ELEMENTS: usize = 4096;
+
+/// The stack that a value may use if it is deeper than [`SAFE_DEPTH`].
+const MAX_STACK_BYTES: usize = 1 << 20;
 
 type Result<T> = std::result::Result<T, ReadError>;
 
@@ -86,6 +89,10 @@ pub(crate) struct ValueReader<'de> {
     element_budget: usize,
     /// The number of entries that the innermost struct has ignored.
     ignored_entries: usize,
+    /// The number of entries that all structs have ignored.
+    all_ignored_entries: usize,
+    /// Whether the reader is inside an ignored value.
+    is_skipping: bool,
     probe: Option<Box<TypeProbe>>,
 }
 
@@ -114,6 +121,8 @@ impl<'de> ValueReader<'de> {
             depth: 0,
             element_budget,
             ignored_entries: 0,
+            all_ignored_entries: 0,
+            is_skipping: false,
             probe: None,
         }
     }
@@ -166,12 +175,43 @@ impl<'de> ValueReader<'de> {
     /// Enters a nested value. Must be paired with [`ascend`](Self::ascend).
     #[inline]
     fn descend(&mut self) -> Result<&mut Self> {
+        if self.depth >= SAFE_DEPTH {
+            self.check_depth()?;
+        }
+        self.depth += 1;
+        Ok(self)
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn check_depth(&self) -> Result<()> {
         // One level more than the writer allows, for an empty list in the innermost value.
         if self.depth > MAX_DEPTH {
             return Err(ReadError::too_deep());
         }
-        self.depth += 1;
-        Ok(self)
+
+        // The reader itself is on the stack of the function that has begun to decode.
+        let local = 0_u8;
+        let used =
+            std::hint::black_box(&raw const local).addr().abs_diff(std::ptr::from_ref(self).addr());
+        if self.depth > SAFE_DEPTH && used > MAX_STACK_BYTES {
+            let depth = self.depth;
+            return Err(ReadError::new(format!(
+                "value is nested too deeply for the size of its types: the stack holds {depth} levels"
+            )));
+        }
+        Ok(())
+    }
+
+    /// Runs `read` for a set or a map, whose entries may become equal if they ignore a field.
+    #[inline]
+    fn read_unique<T>(&mut self, read: impl FnOnce(&mut Self) -> Result<T>) -> Result<T> {
+        let ignored = self.all_ignored_entries;
+        let value = read(self);
+        if self.all_ignored_entries > ignored {
+            suspect::mark();
+        }
+        value
     }
 
     #[inline]
@@ -248,7 +288,7 @@ impl<'de> ValueReader<'de> {
         if ignored_entries > 0 {
             notes::note_struct(type_name::<V>(), start);
             if length.is_none_or(|length| length < name_count + ignored_entries) {
-                notes::mark_suspect();
+                suspect::mark();
             }
         }
         Ok(value)
@@ -278,7 +318,7 @@ impl<'de> ValueReader<'de> {
         visitor: V,
     ) -> Result<V::Value> {
         if visitors::may_buffer_fields::<V>() {
-            notes::mark_suspect();
+            suspect::mark();
         }
         self.read_map(length, visitor)
     }

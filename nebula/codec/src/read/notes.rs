@@ -9,7 +9,6 @@ use nebula_util::probing;
 pub(crate) type VisitorName = &'static str;
 
 thread_local! {
-    static IS_SUSPECT: Cell<bool> = const { Cell::new(false) };
     /// Whether this thread is inside [`trace_unknown`].
     static IS_TRACING: Cell<bool> = const { Cell::new(false) };
     /// The values of unknown fields in that sample, by their distance from its end.
@@ -40,15 +39,4 @@ pub(crate) fn trace_unknown(read: impl FnOnce()) -> BTreeMap<usize, Option<Visit
     probing::catch(read);
     IS_TRACING.set(false);
     UNKNOWN.take()
-}
-
-/// Marks the value that is being decoded as one that may have dropped a field.
-pub(super) fn mark_suspect() {
-    IS_SUSPECT.set(true);
-}
-
-/// Returns and clears the mark of [`mark_suspect`].
-#[inline]
-pub(crate) fn take_suspect() -> bool {
-    IS_SUSPECT.take()
 }

@@ -11,6 +11,12 @@ pub(super) fn is_from_serde<V>() -> bool {
     type_name::<V>().starts_with("serde_core::de::impls::")
 }
 
+/// Whether `T` is known to keep each element of a list.
+#[inline]
+pub(super) fn keeps_duplicates<T>() -> bool {
+    type_name::<T>().starts_with("alloc::vec::Vec<")
+}
+
 /// Whether `V` may decode the entries of a map as fields out of the reader's sight, as serde does
 /// for `flatten`, `tag` and `untagged`.
 #[inline]

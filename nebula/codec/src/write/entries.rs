@@ -1,9 +1,11 @@
 //! Writes the contents of values: elements, fields, and map entries.
 
+use std::any::type_name;
 use std::hint::cold_path;
 
 use serde::{Serialize, ser};
 
+use super::annotator::Names;
 use super::output::Output;
 use super::{OMITTED, Result, ValueWriter, WriteError};
 use crate::{Format, MAX_DEPTH, cbor};
@@ -15,6 +17,8 @@ pub(crate) struct EntryWriter<'w, 'o> {
     remaining: usize,
     /// Whether the length is indefinite, so that an end marker follows the entries.
     is_indefinite: bool,
+    /// Whether this is a struct or a tuple that the annotator follows.
+    is_annotated: bool,
     /// The depth to restore, which has less latency than decrementing it.
     outer_depth: usize,
 }
@@ -40,20 +44,55 @@ impl<'w, 'o> ValueWriter<'o> {
     pub(super) fn begin_fields(
         &'w mut self,
         major_type: u8,
+        names: Names,
         fields: usize,
     ) -> Result<EntryWriter<'w, 'o>> {
-        let mut is_indefinite = false;
+        let (mut is_indefinite, mut is_annotated) = (false, false);
         if self.format == Format::Cbor {
             cold_path();
-            // serde does not count omitted fields.
-            is_indefinite = major_type == cbor::MAP && self.marks_omitted;
-            if is_indefinite {
-                self.write_marker(cbor::MAP_INDEFINITE);
-            } else {
-                self.write_head(major_type, fields as u64);
-            }
+            is_indefinite = self.write_fields_head(major_type, names, fields);
+            is_annotated = self.annotator.is_some();
         }
-        self.enter(fields, is_indefinite)
+        Ok(EntryWriter { is_annotated, ..self.enter(fields, is_indefinite)? })
+    }
+
+    /// Starts a tuple or a struct in CBOR, and returns whether its length is indefinite.
+    #[inline(never)]
+    fn write_fields_head(&mut self, major_type: u8, names: Names, fields: usize) -> bool {
+        if let Some(annotator) = &mut self.annotator {
+            annotator.begin(names, self.out.flush().len());
+        }
+
+        // serde does not count omitted fields.
+        let is_indefinite = major_type == cbor::MAP && self.marks_omitted;
+        if is_indefinite {
+            self.write_marker(cbor::MAP_INDEFINITE);
+        } else {
+            self.write_head(major_type, fields as u64);
+        }
+        is_indefinite
+    }
+
+    #[inline(never)]
+    fn begin_named_field(&mut self, name: &str, field_type: &'static str) {
+        self.write_name(name);
+        if let Some(annotator) = &mut self.annotator {
+            annotator.begin_field(field_type);
+        }
+    }
+
+    #[cold]
+    fn begin_tuple_field(&mut self, field_type: &'static str) {
+        if let Some(annotator) = &mut self.annotator {
+            annotator.begin_tuple_field(field_type, self.out.flush().len());
+        }
+    }
+
+    #[cold]
+    fn end_annotated(&mut self) {
+        if let Some(annotator) = &mut self.annotator {
+            annotator.end(self.out.flush());
+        }
     }
 
     /// Descends once for all entries. A value without entries may be at the maximum depth.
@@ -64,7 +103,7 @@ impl<'w, 'o> ValueWriter<'o> {
         }
         let outer_depth = self.depth;
         self.depth += 1;
-        Ok(EntryWriter { writer: self, remaining, is_indefinite, outer_depth })
+        Ok(EntryWriter { writer: self, remaining, is_indefinite, is_annotated: false, outer_depth })
     }
 
     fn indefinite_head(&mut self, major_type: u8) -> Result {
@@ -89,16 +128,19 @@ impl<'w, 'o> ValueWriter<'o> {
     fn write_field<T: Serialize + ?Sized>(&mut self, name: &str, value: &T) -> Result {
         if self.format == Format::Cbor {
             cold_path();
-            self.write_name(name);
+            self.begin_named_field(name, type_name::<T>());
         }
         value.serialize(self)
     }
 
-    fn skip_field(&mut self, name: &str) -> Result {
+    fn skip_field(&mut self, name: &'static str) -> Result {
         if self.format == Format::Postcard {
             let reason =
                 format!("field `{name}` is skipped by an attribute such as `skip_serializing_if`");
             return Err(WriteError::NeedsNames(reason).into());
+        }
+        if let Some(annotator) = &mut self.annotator {
+            annotator.omit_field(name, self.out.flush());
         }
         if self.marks_omitted {
             self.write_name(name);
@@ -138,6 +180,9 @@ impl<'o> EntryWriter<'_, 'o> {
         } else if self.remaining > 0 {
             return Err(wrong_entry_count());
         }
+        if self.is_annotated {
+            self.writer.end_annotated();
+        }
         Ok(())
     }
 }
@@ -148,7 +193,7 @@ fn wrong_entry_count() -> Box<WriteError> {
 }
 
 macro_rules! lists {
-    ($($trait_name:ident $method:ident)*) => {$(
+    ($($trait_name:ident $method:ident $is_tuple:literal)*) => {$(
         impl ser::$trait_name for EntryWriter<'_, '_> {
             type Ok = ();
             type Error = Box<WriteError>;
@@ -156,6 +201,9 @@ macro_rules! lists {
             #[inline]
             fn $method<T: Serialize + ?Sized>(&mut self, value: &T) -> Result {
                 self.count_entry()?;
+                if $is_tuple && self.is_annotated {
+                    self.writer.begin_tuple_field(type_name::<T>());
+                }
                 value.serialize(&mut *self.writer)
             }
 
@@ -168,10 +216,10 @@ macro_rules! lists {
 }
 
 lists! {
-    SerializeSeq serialize_element
-    SerializeTuple serialize_element
-    SerializeTupleStruct serialize_field
-    SerializeTupleVariant serialize_field
+    SerializeSeq serialize_element false
+    SerializeTuple serialize_element true
+    SerializeTupleStruct serialize_field true
+    SerializeTupleVariant serialize_field true
 }
 
 macro_rules! structs {

@@ -1,17 +1,24 @@
 //! Encodes values in both formats.
 
+mod annotator;
 mod entries;
 mod output;
 mod packed;
 mod serializer;
 
+use std::any::TypeId;
 use std::fmt;
 
+use serde::de::DeserializeOwned;
 use serde::{Serialize, ser};
 
+use self::annotator::Annotator;
 use self::output::Output;
+pub use crate::annotations::OMITTED;
 use crate::cbor::{self, put_head};
-use crate::{Format, MAX_DEPTH, too_deep, varint};
+use crate::read::{self, ReadError};
+use crate::size_limit::with_size_limit;
+use crate::{Format, MAX_DEPTH, omitted_values, too_deep, varint};
 
 /// The error is boxed internally, so that a result fits in a register.
 type Result<T = (), E = Box<WriteError>> = std::result::Result<T, E>;
@@ -30,33 +37,68 @@ pub fn write<T: Serialize + ?Sized>(
     Ok(())
 }
 
-/// The CBOR value that [`write_all_fields`] gives an omitted field.
-pub const OMITTED: &[u8] = b"\x68\0omitted";
-
-/// The key that stands for the fields that a struct with `flatten` does not reveal: the CBOR of `()`.
-pub(crate) const HIDDEN_FIELDS: &[u8] = &[cbor::NULL];
-
-/// Which absent fields get a placeholder.
-#[derive(Clone, Copy, Eq, PartialEq)]
-pub(crate) enum Marks {
-    Omitted,
-    /// Each struct with `flatten` also starts with the key [`HIDDEN_FIELDS`].
-    OmittedAndHidden,
-}
-
 /// Encodes a value in CBOR, including the fields that `skip_serializing_if` omits, as [`OMITTED`].
 /// The result is for comparing structures, and is never sent.
 pub fn write_all_fields<T: Serialize>(value: &T) -> Result<Vec<u8>, WriteError> {
-    write_marked(value, Marks::Omitted)
+    let mut out = Vec::new();
+    with_size_limit(usize::MAX, || write_cbor(value, Omitted::Marked, None, &mut out))?;
+    Ok(out)
 }
 
-pub(crate) fn write_marked<T: Serialize>(value: &T, marks: Marks) -> Result<Vec<u8>, WriteError> {
-    let mut out = Vec::new();
-    let mut writer = ValueWriter::new(&mut out, Format::Cbor);
-    writer.marks_omitted = true;
-    writer.marks_hidden = marks == Marks::OmittedAndHidden;
+/// Whether an omitted field gets the placeholder [`OMITTED`].
+#[derive(Clone, Copy, Eq, PartialEq)]
+pub(crate) enum Omitted {
+    Absent,
+    Marked,
+}
+
+/// Like [`write`](fn@write) in CBOR, with [annotations](crate::annotations).
+pub(crate) fn write_annotated<T: Serialize + DeserializeOwned + 'static>(
+    value: &T,
+    omitted: Omitted,
+    out: &mut Vec<u8>,
+) -> Result<(), WriteError> {
+    let start = out.len();
+    let mut annotator = Annotator::new(TypeId::of::<T>());
+    write_cbor(value, omitted, Some(&mut annotator), out)?;
+    if annotator.unexamined.is_empty() || out.len() >= crate::size_limit::max_length() {
+        return Ok(());
+    }
+
+    omitted_values::examine(
+        annotator.unexamined,
+        &write_all_fields(value)?,
+        annotator.omitted_count,
+        |bytes| {
+            let (value, _) = read::take::<T>(bytes, Format::Cbor)?;
+            write_all_fields(&value).map_err(|error| ReadError::new(error.to_string()))
+        },
+    );
+    out.truncate(start);
+    write_cbor(value, omitted, Some(&mut Annotator::new(TypeId::of::<T>())), out)
+}
+
+/// Like [`write_annotated`], but examines no omitted field.
+pub(crate) fn write_tuple_annotations<T: Serialize + 'static>(
+    value: &T,
+    out: &mut Vec<u8>,
+) -> Result<(), WriteError> {
+    write_cbor(value, Omitted::Absent, Some(&mut Annotator::new(TypeId::of::<T>())), out)
+}
+
+#[inline(never)]
+fn write_cbor<'o, T: Serialize>(
+    value: &T,
+    omitted: Omitted,
+    annotator: Option<&'o mut Annotator>,
+    out: &'o mut Vec<u8>,
+) -> Result<(), WriteError> {
+    let mut writer = ValueWriter::new(out, Format::Cbor);
+    writer.marks_omitted = omitted == Omitted::Marked;
+    writer.annotator = annotator;
     value.serialize(&mut writer).map_err(|error| *error)?;
-    Ok(out)
+    writer.out.flush();
+    Ok(())
 }
 
 /// Appends one value to a buffer.
@@ -66,7 +108,7 @@ pub(crate) struct ValueWriter<'o> {
     format: Format,
     depth: usize,
     marks_omitted: bool,
-    marks_hidden: bool,
+    annotator: Option<&'o mut Annotator>,
     out: Output<'o>,
 }
 
@@ -77,7 +119,7 @@ impl<'o> ValueWriter<'o> {
             format,
             depth: 0,
             marks_omitted: false,
-            marks_hidden: false,
+            annotator: None,
             out: Output::new(out, format),
         }
     }

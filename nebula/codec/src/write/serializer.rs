@@ -162,12 +162,12 @@ impl<'w, 'o> Serializer for &'w mut ValueWriter<'o> {
 
     #[inline]
     fn serialize_tuple(self, length: usize) -> Result<EntryWriter<'w, 'o>> {
-        self.begin_fields(cbor::ARRAY, length)
+        self.begin_fields(cbor::ARRAY, [""; 2], length)
     }
 
     #[inline]
     fn serialize_tuple_struct(self, _: &str, length: usize) -> Result<EntryWriter<'w, 'o>> {
-        self.begin_fields(cbor::ARRAY, length)
+        self.begin_fields(cbor::ARRAY, [""; 2], length)
     }
 
     #[inline]
@@ -179,35 +179,29 @@ impl<'w, 'o> Serializer for &'w mut ValueWriter<'o> {
         length: usize,
     ) -> Result<EntryWriter<'w, 'o>> {
         self.write_variant(variant_index, name, true);
-        self.begin_fields(cbor::ARRAY, length)
+        self.begin_fields(cbor::ARRAY, [""; 2], length)
     }
 
     #[inline]
     fn serialize_map(self, length: Option<usize>) -> Result<EntryWriter<'w, 'o>> {
-        // serde writes a struct with `flatten` as a map of unknown length.
-        let has_hidden_fields = length.is_none() && self.marks_hidden;
-        let mut map = self.begin_collection(cbor::MAP, length)?;
-        if has_hidden_fields {
-            serde::ser::SerializeMap::serialize_entry(&mut map, &(), &())?;
-        }
-        Ok(map)
+        self.begin_collection(cbor::MAP, length)
     }
 
     #[inline]
-    fn serialize_struct(self, _: &str, length: usize) -> Result<EntryWriter<'w, 'o>> {
-        self.begin_fields(cbor::MAP, length)
+    fn serialize_struct(self, name: &'static str, length: usize) -> Result<EntryWriter<'w, 'o>> {
+        self.begin_fields(cbor::MAP, [name, ""], length)
     }
 
     #[inline]
     fn serialize_struct_variant(
         self,
-        _: &str,
+        enum_name: &'static str,
         variant_index: u32,
-        name: &str,
+        name: &'static str,
         length: usize,
     ) -> Result<EntryWriter<'w, 'o>> {
         self.write_variant(variant_index, name, true);
-        self.begin_fields(cbor::MAP, length)
+        self.begin_fields(cbor::MAP, [enum_name, name], length)
     }
 
     /// Type shapes are inferred from the compact form, which postcard uses. In CBOR, which has

@@ -63,3 +63,8 @@ pub fn leaf_targets<V: Wire>(
 ) -> impl Future<Output = LeafTargets> + Send + use<V> {
     call.leaf_targets()
 }
+
+/// Whether the node has labels that have not reached the snapshot, so that it seems to have none.
+pub fn awaits_labels(node: &crate::nodes::NodeInfo) -> bool {
+    node.awaits_labels()
+}

@@ -29,7 +29,6 @@ use crate::cluster::topology_cell::TopologyCell;
 use crate::contract::context::Caller;
 use crate::contract::error::Result;
 use crate::contract::info::by_name::ContractRegistry;
-use crate::contract::payload::dropped_fields::DroppedFieldLog;
 use crate::diagnostics::monitor::{MonitoredParts, NodeMonitor};
 use crate::diagnostics::service::{DiagnosticsService, NodeCell};
 use crate::lease::arbiter::Choice;
@@ -59,7 +58,6 @@ pub(super) struct NodeParts {
     replicas: ReplicaCount,
     slots: Arc<ServiceSlots>,
     contracts: Arc<ContractRegistry>,
-    dropped_fields: Arc<DroppedFieldLog>,
     work: Arc<WorkLog>,
     events: Arc<ServiceEventBus>,
     /// Empty until the `Node` exists, on which the diagnostics service reports.
@@ -93,7 +91,6 @@ impl NodeParts {
             contracts: Arc::new(ContractRegistry::new(
                 services.values().map(|served| served.info()),
             )),
-            dropped_fields: Arc::default(),
             work: Arc::default(),
             events: Arc::default(),
             diagnostics: NodeCell::default(),
@@ -110,10 +107,9 @@ impl NodeParts {
 
     /// Makes the plain and the built-in services callable, and returns those for other nodes.
     fn register(&self, services: &PlainServices) -> Vec<rpc::Service> {
-        let Self { settings, callers, replicas, slots, dropped_fields, work, .. } = self;
+        let Self { settings, callers, replicas, slots, work, .. } = self;
         let mut exported = Vec::new();
         for (name, served) in services {
-            served.set_dropped_fields(dropped_fields);
             served.activity().set_log(work);
             let slot = slots.slot(name);
             slot.put(Arc::clone(served));
@@ -172,7 +168,7 @@ impl NodeParts {
         let leases = Arc::new(Leases::new(&mesh, arbiter, self.settings.lease_duration));
         let server = self.serving_node(&mesh, &live, &leases, changes);
 
-        let Self { settings, slots, contracts, dropped_fields, work, topology, proxies, .. } = self;
+        let Self { settings, slots, contracts, work, topology, proxies, .. } = self;
         let tags = settings.mesh.tags.iter().map(|tag| tag.as_str().into()).collect();
         let name: Box<str> = settings.mesh.name.into();
         let caller = Arc::new(Caller { id: mesh.id(), name: name.clone(), tags });
@@ -195,7 +191,6 @@ impl NodeParts {
             caller,
             slots,
             contracts,
-            dropped_fields,
             work,
             topology,
             routing: RoutingTable::new(settings.routing),
@@ -276,7 +271,6 @@ impl NodeParts {
             leases: Arc::clone(leases),
             slots: Arc::clone(&self.slots),
             contracts: Arc::clone(&self.contracts),
-            dropped_fields: Arc::clone(&self.dropped_fields),
             work: Arc::clone(&self.work),
             services: LocalServiceRegistry::default(),
             changes,

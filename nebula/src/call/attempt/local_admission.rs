@@ -76,10 +76,10 @@ impl UnadmittedCall {
         }
 
         // A stored call, such as a job, may have been written by a release with other arguments.
-        if let Some(stored) = self.method.stored_signature() {
+        if self.method.stored_signature().is_some() {
             let method = self.served.info().at(self.method_index).ok_or(RpcError::UnknownMethod)?;
             let (codec, args) = CallCodec::Cbor.write_args(payload).map_err(RpcError::Malformed)?;
-            let args = stored.args_for(method, args).map_err(RpcError::Malformed)?;
+            let args = crate::contract::payload::args::fit_args(method, args);
             return decode(&self.served, self.method_index, codec, &args);
         }
 

@@ -60,7 +60,7 @@ impl<'a, M: Method, Targets: ChoosesNodes> Call<'a, M, Targets> {
         mut self,
         choose: impl FnMut(Nodes) -> Option<NodeInfo> + Send + 'static,
     ) -> Call<'a, M, PickedTarget> {
-        self.spec.picker = Some(Box::new(NodePicker::one(choose)));
+        self.spec.set_picker(NodePicker::one(choose));
         self.into_typestate()
     }
 
@@ -75,7 +75,7 @@ impl<'a, M: Method, Targets: ChoosesNodes> Call<'a, M, Targets> {
         mut choose: impl FnMut(Nodes) -> I + Send + 'a,
     ) -> Call<'a, M, PickedTarget> {
         let choose = Box::new(move |nodes| Vec::from_iter(choose(nodes)));
-        self.spec.picker = Some(Box::new(NodePicker::Many(choose)));
+        self.spec.set_picker(NodePicker::Many(choose));
         self.into_typestate()
     }
 }

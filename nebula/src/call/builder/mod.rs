@@ -25,9 +25,7 @@ use crate::call::multicast::quorum::{First, Quorum};
 use crate::call::options::not_a_future::not_a_future;
 use crate::call::plan::spec::{CallSpec, CallTarget, UnsentCall};
 use crate::call::plan::state::ClientState;
-use crate::call::quorum::threshold::{
-    AnyTarget, ChoosesNodes, Configured, Threshold,
-};
+use crate::call::quorum::threshold::{AnyTarget, ChoosesNodes, Configured, Threshold};
 use crate::call::unicast::future::Unicast;
 use crate::cluster::IntoSelector;
 use crate::contract::info::Stragglers;
@@ -136,7 +134,7 @@ impl<'a, M: Method> Call<'a, M> {
     /// # Ok(()) }
     /// ```
     pub fn to(mut self, node: impl ToNode) -> Call<'a, M, Configured> {
-        self.spec.target = node.into_target().to_call_target();
+        self.spec.set_target(node.into_target().to_call_target());
         self.into_typestate()
     }
 }

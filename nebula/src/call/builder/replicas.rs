@@ -35,7 +35,7 @@ impl<'a, M: Method> Call<'a, M> {
     /// # }
     /// ```
     pub fn among(mut self, names: impl IntoIterator<Item: AsRef<str>>) -> Call<'a, M, Configured> {
-        self.spec.target = CallTarget::Among(ReplicaSet::new(names));
+        self.spec.set_target(CallTarget::Among(ReplicaSet::new(names)));
         self.into_typestate()
     }
 }

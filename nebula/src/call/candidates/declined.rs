@@ -79,7 +79,7 @@ impl Candidates {
         // A member that is not among the candidates has not declined.
         let has_untried = match &call.targets {
             // Some names of the replica set have a candidate, but not all.
-            TargetFilter::Among(set) if call.filter.is_none() => {
+            TargetFilter::Among(set) if call.filter.is_none() && repick.is_none() => {
                 (1..set.names.len()).contains(&self.nodes.len())
             }
             _ => repick.is_some_and(|pick| {
@@ -89,6 +89,9 @@ impl Candidates {
             }),
         };
         let has_all_members = |local_node| {
+            if repick.is_some() && matches!(call.targets, TargetFilter::Among(_)) {
+                return self.are_all_selected(local_node, call);
+            }
             CallRoster::for_unicast(local_node, call, &self.nodes)
                 .is_none_or(|roster| roster.is_complete(local_node))
                 && (!call.is_narrowed() || self.are_all_selected(local_node, call))

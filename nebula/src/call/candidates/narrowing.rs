@@ -68,7 +68,7 @@ impl ProviderQuery<'_> {
     pub(super) fn filter_exclusion(&self, id: &NodeId) -> Option<String> {
         match self.run_filter(id) {
             Ok(is_accepted) => (!is_accepted).then(|| "is excluded by the filter".to_owned()),
-            Err(panic) => Some(format!("the `filter` closure panicked: {panic}")),
+            Err(why_undecided) => Some(why_undecided),
         }
     }
 
@@ -85,10 +85,17 @@ impl ProviderQuery<'_> {
         let Some(filter) = &self.call.filter else { return Ok(true) };
         let mesh = &self.local_node.mesh;
 
+        let accepts = |node: &NodeInfo| {
+            if node.awaits_labels() {
+                return Err(labels::NOT_ARRIVED.to_owned());
+            }
+            filter.accepts(node).map_err(|panic| format!("the `filter` closure panicked: {panic}"))
+        };
+
         // A node may be too new for the snapshot.
-        self.local_node.live.read_node(*id, |node| filter.accepts(node)).unwrap_or_else(|| {
+        self.local_node.live.read_node(*id, accepts).unwrap_or_else(|| {
             let Some(record) = mesh.record(id) else { return Ok(false) };
-            filter.accepts(&NodeInfo::new(node_facts(mesh, &record, None)))
+            accepts(&NodeInfo::new(node_facts(mesh, &record, None)))
         })
     }
 }

@@ -25,7 +25,7 @@ use crate::call::plan::proxy::ProviderQuery;
 use crate::call::providers::provider_cache::{ProviderKey, ProviderList};
 use crate::call::reply::NodeRef;
 use crate::cluster::VersionRequirement;
-use crate::contract::info::method::SignatureKey;
+use crate::contract::info::signature::SignatureKey;
 use crate::contract::info::{DIAGNOSTICS_SERVICE, ServiceInfo};
 use crate::serve::served::ServedService;
 

@@ -4,7 +4,6 @@ use std::future::poll_fn;
 
 use crate::call::builder::Call;
 use crate::call::multicast::rolling::Rolling;
-use crate::call::plan::spec::CallTarget;
 use crate::call::quorum::threshold::ChoosesNodes;
 use crate::call::unicast::future::UnicastState;
 use crate::contract::payload::method::{Error, Method, Value};
@@ -54,8 +53,7 @@ where
     first.into_unsent().multicast().rolling(batch).with_unicast(Box::new(move |node| {
         let Call { mut spec, args, input, .. } = call();
         spec.spawns_local = batch > 1;
-        spec.target = CallTarget::Node(node.id);
-        spec.picker = None;
+        spec.set_chosen_node(node.id);
         // The rolling call waits for a node by its name, which may return with another id.
         spec.options = spec.options.no_wait();
 

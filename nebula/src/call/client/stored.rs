@@ -409,7 +409,10 @@ impl StoredCall {
         let mut options = Options::default().timeout(timeout).max_extensions(extensions).no_wait();
 
         self.headers().for_each(|(key, value)| options.set_header(key, value));
-        options.set_field(&Stored { restarted_timeout: may_wait.then_some(timeout) });
+        options.set_field(&Stored {
+            restarted_timeout: may_wait.then_some(timeout),
+            spellings: self.signature.spellings().to_vec(),
+        });
         options.continue_trace();
 
         options = self.routing.apply(options);

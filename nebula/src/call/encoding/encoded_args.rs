@@ -47,7 +47,7 @@ impl Arguments<'_> {
         let written = encoded.error.take().map_or_else(|| encoded.write(*payload, codec), Err);
         let args = written.map_err(|error| {
             let error = encoded.error.insert(error);
-            format!("cannot encode the arguments: {error}; fix their `Serialize` impl")
+            format!("cannot encode the arguments: {error}")
         })?;
 
         if *is_retained {

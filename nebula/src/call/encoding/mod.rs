@@ -8,6 +8,9 @@
 //! checks the types key of every positional call, so a node that was replaced by another release
 //! rejects the call.
 //!
+//! A caller without a types key starts with field names and the spelling of its signature, and requests
+//! samples if the node has another.
+//!
 //! A request also carries a wire key. That is the types key for `SameTypes`, and otherwise the
 //! *method key*, which identifies the method's signature.
 
@@ -18,16 +21,14 @@ pub(crate) mod signature_change;
 
 use bytes::Bytes;
 use macula::rpc::{Headers, RpcError};
-use nebula_codec::dropped_fields;
+use nebula_codec::annotations;
 use nebula_codec::vectored::VectoredBody;
 use nebula_util::probing;
 
 use self::encoded_args::Arguments;
 use crate::contract::fields::{Encoding, Reflection};
 use crate::contract::info::MethodInfo;
-use crate::contract::payload::args::omit_trailing_args;
 use crate::contract::payload::codec::CallCodec;
-use crate::contract::payload::dropped_fields::rejection;
 use crate::contract::payload::reply_samples;
 use crate::contract::payload::types::TypesKey;
 use crate::contract::payload::values::CallPayload;
@@ -66,18 +67,13 @@ impl NegotiatedEncoding {
     }
 
     /// Returns the request body and its encoding. Arguments that cannot be encoded positionally are
-    /// encoded with field names. `unknown_arg_count` is the number of trailing arguments unknown to
-    /// the node.
+    /// encoded with field names.
     ///
     /// # Errors
     ///
     /// Returns an error message if the arguments cannot be sent.
     #[inline]
-    pub(super) fn encode(
-        self,
-        args: &mut Arguments<'_>,
-        unknown_arg_count: usize,
-    ) -> Result<(Self, VectoredBody), String> {
+    pub(super) fn encode(self, args: &mut Arguments<'_>) -> Result<(Self, VectoredBody), String> {
         match self {
             Self::Samples(_) => {
                 // A request for samples has no body. The arguments are encoded anyway, because an
@@ -87,30 +83,11 @@ impl NegotiatedEncoding {
                 }
                 Ok((self, VectoredBody::default()))
             }
-            Self::FieldNames(_) if unknown_arg_count > 0 => {
-                self.encode_without_trailing_args(args, unknown_arg_count)
-            }
             _ => {
                 let (codec, body) = args.encode(self.codec())?;
                 Ok((self.for_body(codec), body))
             }
         }
-    }
-
-    /// Like `encode`, but omits the trailing arguments if they are `None`. Otherwise sends all
-    /// arguments, so that the node's error names the unknown argument.
-    #[cold]
-    fn encode_without_trailing_args(
-        self,
-        args: &mut Arguments<'_>,
-        unknown_arg_count: usize,
-    ) -> Result<(Self, VectoredBody), String> {
-        let (_, all) = args.encode(CallCodec::Cbor)?;
-        let all = all.join();
-        Ok(match omit_trailing_args(unknown_arg_count, &all) {
-            Some(shorter) => (self, shorter.into()),
-            None => (Self::FieldNames(None), all.into()),
-        })
     }
 
     /// Returns the actual encoding of a body written by `codec`, which may differ from the
@@ -155,7 +132,9 @@ impl NegotiatedEncoding {
     /// `None` if no other encoding would help.
     pub(crate) fn fallback_after(self, failure: &RpcError) -> Option<Self> {
         match (self, failure) {
-            (Self::SameTypes(_), RpcError::Incompatible { theirs }) => Some(Self::Samples(*theirs)),
+            (Self::SameTypes(_) | Self::FieldNames(None), RpcError::Incompatible { theirs }) => {
+                Some(Self::Samples(*theirs))
+            }
             _ => None,
         }
     }
@@ -179,21 +158,27 @@ pub(super) fn check_replies(
     let Some((method, values)) = method.zip(payload.values()) else { return Ok(()) };
     let values = values.empty();
 
-    let check_sample = move |sample: &[u8]| {
-        // Application code may panic on a value that its own nodes never send.
-        let read = || probing::catch(|| values.empty().read_reply(CallCodec::Cbor, sample));
-        // A sample fails if decoding drops a field that the method must not lose, or if the type
-        // differs. Other errors and panics may be due to the sample's value, so they pass.
-        match dropped_fields::watch(|| dropped_fields::strict_if(method.is_flatten_strict, read)) {
-            (_, Some(field)) if method.denies_dropped_fields() => Err(rejection(&field)),
-            (Some(Err(error)), _) if error.is_other_type() => Err(error.to_string()),
-            _ => Ok(()),
-        }
-    };
-
     let samples = samples.clone();
     let subject = format!("replies of {}.{}", method.service_name(), method.method_name());
-    let probe = move || reply_samples::read(&samples).into_iter().try_for_each(check_sample);
+    let probe = move || {
+        let samples = reply_samples::read(&samples);
+        // Like a new variant, a field that can be omitted fails only the replies that have it.
+        let is_omitted =
+            |field: &str| samples.iter().any(|sample| annotations::omits(sample, field));
+
+        for sample in &samples {
+            // Application code may panic on a value that its own nodes never send. Such a panic, and
+            // any error but a mismatch of types, may be due to the sample's value.
+            if let Some(Err(error)) =
+                probing::catch(|| values.empty().read_reply(CallCodec::Cbor, sample))
+                && error.is_other_type()
+                && !error.unknown_field().is_some_and(is_omitted)
+            {
+                return Err(error.to_string());
+            }
+        }
+        Ok(())
+    };
     // If the probe panics, or probing is disabled, the replies count as readable.
     probing::isolate(&subject, probe).unwrap_or(Ok(()))
 }
@@ -236,6 +221,6 @@ mod tests {
             assert_eq!(encoding.fallback_after(&RpcError::Draining), None);
         }
         let still = RpcError::Incompatible { theirs: THEIRS };
-        assert_eq!(NegotiatedEncoding::FieldNames(None).fallback_after(&still), None);
+        assert_eq!(NegotiatedEncoding::FieldNames(Some(THEIRS)).fallback_after(&still), None);
     }
 }

@@ -1,6 +1,6 @@
 //! Explains how another node's signature of a method differs from the caller's.
 //!
-//! Nodes announce only hashes of signatures. So before a call fails for lack of a compatible node,
+//! Nodes announce no names of arguments. So before a call fails for lack of a compatible node,
 //! it asks one provider for its description. The node caches the result for each pair of signatures.
 
 use std::collections::BTreeMap;
@@ -17,7 +17,7 @@ use tokio::time::{Instant, timeout_at};
 use crate::contract::fields::Reflection;
 use crate::contract::info::MethodInfo;
 use crate::contract::info::description::{MethodDescription, ServiceDescription};
-use crate::contract::info::method::SignatureKey;
+use crate::contract::info::signature::{Signature, SignatureKey};
 
 /// How long a failing call waits for the description.
 const MAX_WAIT: Duration = Duration::from_millis(250);
@@ -26,8 +26,8 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 const MAX_CACHED: usize = 256;
 const MAX_EXPLANATION_BYTES: usize = 512;
 
-/// The wire id of a method, its local signature key, and the remote one.
-type SignaturePair = (u64, [u8; 8], [u8; 8]);
+/// The wire id of a method, its local spelling, and the remote signature key.
+type SignaturePair = (u64, u64, [u8; 8]);
 
 #[derive(Debug)]
 enum Explanation {
@@ -74,7 +74,7 @@ impl SignatureChanges {
 
         // Without a description, the error still has both hashes.
         if let Some(described) = describe(mesh, ours, node, theirs, deadline).await {
-            let mut text = explain(ours, &described);
+            let mut text = explain(ours, &described, theirs);
             text.truncate(text.floor_char_boundary(MAX_EXPLANATION_BYTES));
             self.insert(pair(ours, theirs), Explanation::Known(text.as_str().into()));
         }
@@ -90,7 +90,7 @@ impl SignatureChanges {
 }
 
 fn pair(ours: &MethodInfo, theirs: SignatureKey) -> SignaturePair {
-    (ours.wire_id(), ours.key(), *theirs.as_bytes())
+    (ours.wire_id(), ours.spelling(), *theirs.as_bytes())
 }
 
 /// Fetches the description of the method from `node`, whose signature key is `theirs`. `None` on
@@ -108,39 +108,40 @@ async fn describe(
     service.methods.into_iter().find(|method| method.name == ours.method_name())
 }
 
-/// Lists the differences of two signatures, as they are written in the traits.
-fn explain(ours: &MethodInfo, theirs: &MethodDescription) -> String {
+/// Lists the differences that keep the two methods apart.
+fn explain(ours: &MethodInfo, theirs: &MethodDescription, key: SignatureKey) -> String {
     let source = ours.source();
     let local = source.arguments;
     let remote = Vec::from_iter(theirs.arguments.iter().map(|arg| (&*arg.name, &*arg.ty)));
-    let changed = |what: &str, local: &str, remote: &str| {
-        (local != remote).then(|| format!("{what} is `{local}` here and `{remote}` there"))
-    };
-    let argument =
-        |name: &str, local, remote| changed(&format!("argument `{name}`"), local, remote);
+    let lacks =
+        |arguments: &[(&str, &str)], name: &str| arguments.iter().all(|(other, _)| *other != name);
 
     let mut changes = Vec::new();
-    if local.len() == remote.len() {
-        // Only the positions and types of arguments are part of a signature.
-        let pairs = local.iter().zip(&remote);
-        changes
-            .extend(pairs.filter_map(|((name, ty), (_, remote_ty))| argument(name, ty, remote_ty)));
-    } else {
-        // An argument was added or removed, so the arguments are matched by name.
-        changes.extend(local.iter().filter_map(|(name, ty)| {
-            match remote.iter().find(|(remote_name, _)| remote_name == name) {
-                Some((_, remote_ty)) => argument(name, ty, remote_ty),
-                None => Some(format!("argument `{name}` exists only here")),
-            }
-        }));
-        let is_local = |name: &str| local.iter().any(|(local_name, _)| *local_name == name);
-        let added = remote.iter().filter(|(name, _)| !is_local(name));
-        changes.extend(added.map(|(name, _)| format!("argument `{name}` exists only there")));
+    let signatures = Signature::from_key(ours.key()).zip(Signature::from_key(*key.as_bytes()));
+    let Some((here, there)) = signatures else { return "its key is unknown".to_owned() };
+    if here.version != there.version {
+        changes.push(format!(
+            "`#[api(version = ..)]` is {} here and {} there",
+            here.version, there.version
+        ));
     }
-    changes.extend(changed("the return type", source.returns, &theirs.returns));
-
-    if changes.is_empty() {
-        return "the types are the same, so `#[api(version = ..)]` differs".to_owned();
+    if (here.arguments, here.takes_stream) != (there.arguments, there.takes_stream) {
+        let only_here = local.iter().filter(|(name, _)| lacks(&remote, name));
+        changes.extend(only_here.map(|(name, _)| format!("argument `{name}` exists only here")));
+        let only_there = remote.iter().filter(|(name, _)| lacks(local, name));
+        changes.extend(only_there.map(|(name, _)| format!("argument `{name}` exists only there")));
+    }
+    if here.takes_stream != there.takes_stream {
+        changes.push(format!(
+            "it takes a stream only {}",
+            if here.takes_stream { "here" } else { "there" }
+        ));
+    }
+    if here.returns_stream != there.returns_stream {
+        changes.push(format!(
+            "the return type is `{}` here and `{}` there",
+            source.returns, theirs.returns
+        ));
     }
     changes.join(", ")
 }

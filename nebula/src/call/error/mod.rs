@@ -19,7 +19,7 @@ use std::time::Duration;
 use self::attempt::{Attempt, Executed, Outcome};
 use self::attempt_log::AttemptLog;
 use self::candidate_report::{CandidateReport, NoTarget};
-use crate::contract::info::method::SignatureKey;
+use crate::contract::info::signature::SignatureKey;
 use crate::contract::status::Status;
 use crate::serve::plugin::Refusal;
 use crate::serve::plugin::refusal::plugin_failure;

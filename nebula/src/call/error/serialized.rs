@@ -13,7 +13,7 @@ use super::CallError;
 use super::attempt::{Attempt, Executed, Outcome};
 use super::attempt_log::AttemptLog;
 use super::candidate_report::CandidateReport;
-use crate::contract::info::method::SignatureKey;
+use crate::contract::info::signature::SignatureKey;
 use crate::contract::status::withheld::is_public_reply;
 use crate::contract::status::{IntoStatus as _, Status};
 

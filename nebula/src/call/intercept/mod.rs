@@ -213,7 +213,7 @@ impl Outgoing<'_> {
 
     /// Returns the arguments as a tuple, even for one argument or none, or `None` if `A` is the
     /// wrong type. The arguments of a call by name are a `serde_json::Value`.
-    pub fn args<A: 'static>(&mut self) -> Option<&mut A> {
+    pub fn args<A: crate::contract::payload::args::Args>(&mut self) -> Option<&mut A> {
         self.args.as_mut()?.downcast_mut()
     }
 }

@@ -95,15 +95,18 @@ impl FanoutCall {
         request.renewed_call(timeout).time_budget.deadline()
     }
 
-    /// The call with which to find the targets again, unless they are fixed.
-    fn search(&self) -> Option<OutgoingCall> {
+    /// The call with which to find the targets again, unless they are fixed. Labels and filters do not
+    /// judge a target again that `may_have_run` it.
+    fn search(&self, may_have_run: impl Fn(&NodeId) -> bool) -> Option<OutgoingCall> {
         let request = self.in_flight.requests.shared()?;
         let mut call = request.renewed_call(request.timeout());
         if call.has_picker() {
             return None;
         }
         if call.is_narrowed() {
-            call.choice = Choice::Kept(self.targets.nodes.iter().map(|node| node.id).collect());
+            call.choice = Choice::Kept(
+                self.targets.nodes.iter().map(|node| node.id).filter(may_have_run).collect(),
+            );
         }
         Some(call)
     }
@@ -123,7 +126,7 @@ struct Retries<'a, T, E> {
 impl<T, E> Retries<'_, T, E> {
     /// Returns once the call is complete, cannot become so, or has reached its deadline.
     async fn run(&mut self, deadline: Instant) {
-        let mut search = next_targets(self.call.search(), self.uses_lease).boxed();
+        let mut search = next_targets(self.search(), self.uses_lease).boxed();
         self.call_outstanding();
 
         while !self.is_decided() {
@@ -140,11 +143,18 @@ impl<T, E> Retries<'_, T, E> {
                         self.uses_lease |= targets.needs_lease();
                         self.call.targets = targets;
                     }
-                    search = next_targets(self.call.search(), self.uses_lease).boxed();
+                    search = next_targets(self.search(), self.uses_lease).boxed();
                     self.call_outstanding();
                 }
             }
         }
+    }
+
+    fn search(&self) -> Option<OutgoingCall> {
+        self.call.search(|node| match self.results.get(node) {
+            Some(Some(Entry { result: Err(error), .. })) => error.executed() != Executed::No,
+            _ => true,
+        })
     }
 
     fn call_outstanding(&mut self) {

@@ -16,7 +16,7 @@ use crate::call::outcome::status::policy_denial;
 use crate::call::reply::NodeRef;
 use crate::call::routing::failover::RetryInfo;
 use crate::cluster::logic::snapshot::Path;
-use crate::contract::info::method::SignatureKey;
+use crate::contract::info::signature::SignatureKey;
 use crate::contract::status::Status;
 use crate::serve::failure::Failure;
 use crate::serve::plugin::Refusal;

@@ -35,7 +35,6 @@ use crate::cluster::topology_cell::{DeclaredTopology, TopologyCell};
 use crate::contract::context::Caller;
 use crate::contract::info::by_name::ContractRegistry;
 use crate::contract::info::policy::Policy;
-use crate::contract::payload::dropped_fields::DroppedFieldLog;
 use crate::lease::registry::Leases;
 use crate::observe::WorkLog;
 use crate::serve::admission::sequencer::Sequencer;
@@ -63,7 +62,6 @@ pub(crate) struct CallingNode {
     pub(crate) slots: Arc<ServiceSlots>,
     /// The contracts of this node's services and clients.
     pub(crate) contracts: Arc<ContractRegistry>,
-    pub(crate) dropped_fields: Arc<DroppedFieldLog>,
     /// The statistics of the node's calls and other work.
     pub(crate) work: Arc<WorkLog>,
     /// The topology, if the node has one.

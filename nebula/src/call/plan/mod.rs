@@ -323,7 +323,8 @@ impl CallPlan {
 
     /// Whether the call has the parameters of its method, unlike a call by name.
     pub(crate) fn knows_shorter_keys(&self) -> bool {
-        self.method.info().is_some() || self.method.stored_signature().is_some()
+        self.method.info().is_some()
+            || self.method.stored_signature().and_then(StoredSignature::key).is_some()
     }
 
     /// Whether the call waits until a node accepts it. A keyed call does, because all nodes reject

@@ -9,7 +9,7 @@ use crate::call::error::candidate_report::CandidateReport;
 use crate::call::plan::outgoing::OutgoingCall;
 use crate::call::reply::NodeRef;
 use crate::cluster::logic::snapshot::Path;
-use crate::contract::info::method::SignatureKey;
+use crate::contract::info::signature::SignatureKey;
 
 /// The reason why a call has no candidate.
 #[derive(Debug)]

@@ -126,7 +126,7 @@ impl OutgoingCall {
     ) -> Self {
         // A call by name needs no signature key: the provider decodes the arguments into its own
         // types.
-        let stored_key = spec.method.stored_signature().map(StoredSignature::key);
+        let stored_key = spec.method.stored_signature().and_then(StoredSignature::key);
         Self {
             targets: TargetFilter::new(spec),
             choice: if spec.picker.is_some() { Choice::Pending } else { Choice::None },
@@ -238,17 +238,6 @@ impl OutgoingCall {
     /// Whether a node that serves the method under this signature key is eligible.
     pub(crate) fn accepts_signature(&self, key: [u8; 8]) -> bool {
         self.key.is_none_or(|ours| ours == key || self.shorter_keys().any(|shorter| shorter == key))
-    }
-
-    /// Counts the trailing arguments that are missing from the signature with this key.
-    pub(crate) fn missing_args(&self, key: [u8; 8]) -> usize {
-        match self.key {
-            Some(ours) if ours != key => {
-                // Each shorter key omits one more argument, beginning with one.
-                self.shorter_keys().position(|shorter| shorter == key).map_or(0, |at| at + 1)
-            }
-            _ => 0,
-        }
     }
 
     /// Returns the signature key to send to `node`.

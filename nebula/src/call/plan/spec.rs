@@ -45,6 +45,10 @@ pub(crate) struct CallSpec<'a> {
     pub(crate) method: CalledMethod,
     pub(crate) options: Options,
     pub(crate) target: CallTarget,
+    /// Whether `target` is that of the call, and not that of its client.
+    pub(crate) has_own_target: bool,
+    /// Whether the call is a part of another, whose filters have already accepted its target.
+    pub(crate) is_filtered: bool,
     /// The closure that picks among the targets, until the call takes it. Boxed, because few have one.
     pub(crate) picker: Option<Box<NodePicker<'a>>>,
     /// Whether the handler may decline the call, after which another node needs the arguments.
@@ -96,6 +100,8 @@ impl<'a> CallSpec<'a> {
         Self {
             client_state,
             target,
+            has_own_target: false,
+            is_filtered: false,
             picker: None,
             may_decline: false,
             method,
@@ -105,6 +111,26 @@ impl<'a> CallSpec<'a> {
             is_cast: false,
             spawns_local: false,
         }
+    }
+
+    pub(crate) fn set_target(&mut self, target: CallTarget) {
+        self.target = target;
+        self.has_own_target = true;
+    }
+
+    /// A closure chooses among the targets of its call, and overrides those of the client.
+    pub(crate) fn set_picker(&mut self, picker: NodePicker<'a>) {
+        if !self.has_own_target {
+            self.target = CallTarget::Unset;
+        }
+        self.picker = Some(Box::new(picker));
+    }
+
+    /// Sends the call to a node that its filters and its closure have chosen earlier.
+    pub(crate) fn set_chosen_node(&mut self, node: NodeId) {
+        self.target = CallTarget::Node(node);
+        self.picker = None;
+        self.is_filtered = true;
     }
 
     /// Returns the defaults of the method, for options that the call does not set.
@@ -138,7 +164,7 @@ impl<'a> CallSpec<'a> {
     #[inline]
     pub(crate) fn filter(&self) -> Option<NodeFilter> {
         let filters = self.rare_options().filter_map(|rare| rare.filter.clone());
-        filters.reduce(NodeFilter::and).filter(|_| !self.policy().is_pinned())
+        filters.reduce(NodeFilter::and).filter(|_| !self.policy().is_pinned() && !self.is_filtered)
     }
 
     /// Returns the node that makes the call, if there is one.

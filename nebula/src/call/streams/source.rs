@@ -30,7 +30,6 @@ use crate::call::routing::outcome::Outcome;
 use crate::cluster::logic::snapshot::Path;
 use crate::contract::context::OuterCall;
 use crate::contract::payload::codec::CallCodec;
-use crate::contract::payload::dropped_fields::DroppedFieldLog;
 use crate::contract::payload::shape::ShapeOf;
 use crate::contract::payload::streams::input::InputSlot;
 use crate::contract::payload::streams::item::read_item;
@@ -191,12 +190,7 @@ impl<F: ItemFormat> ReplyStream<F> {
             ItemSource::Finished => Poll::Ready(Ok(None)),
             ItemSource::Remote { items, codec } => {
                 let item = ready!(items.poll_next(cx))?;
-                let log = self.origin.local_node.as_ref().map(|node| &node.dropped_fields);
-                let method = self.origin.method.info();
-                let read = |item| {
-                    DroppedFieldLog::check_call(log, method, *codec, || F::read(&item, *codec))
-                };
-                Poll::Ready(Ok(item.map(read)))
+                Poll::Ready(Ok(item.map(|item| F::read(&item, *codec))))
             }
             ItemSource::Local { items, handler } => {
                 let _entered = enter(self.origin.local_node.as_deref());

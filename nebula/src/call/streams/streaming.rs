@@ -250,7 +250,7 @@ where
     fn decode(bytes: &[u8], format: Format) -> Result<Result<Self::Value, E>, Malformed> {
         match wire::split_result(bytes, format)? {
             Ok(item) => S::decode(item, format).map(|_| Ok(Streaming::empty())),
-            Err(error) => wire::decode(error, format).map(Err),
+            Err(error) => wire::decode_message(error, format).map(Err),
         }
     }
 

@@ -1,10 +1,11 @@
-//! The static description of a method, and the fingerprint of its signature.
+//! The static description of a method.
 
-use std::fmt;
+use std::any::TypeId;
 use std::time::Duration;
 
-use nebula_util::fnv::{method_id, signature_key};
+use nebula_util::fnv::method_id;
 
+use super::signature::{Signature, spelling};
 use super::{ProviderWaitLimit, ServiceInfo, Stragglers, is_internal_service, shared_attributes};
 use crate::contract::info::policy::Policy;
 
@@ -32,14 +33,13 @@ pub struct MethodInfo {
     arguments: &'static [&'static str],
     source: MethodSource,
     id: u64,
-    key: [u8; 8],
+    /// The tuple of the arguments' types.
+    pub(in crate::contract) arguments_type: Option<TypeId>,
     pub(super) index: u16,
     version: u32,
     idempotent: bool,
     spawn: bool,
     run_to_completion: bool,
-    deny_dropped_fields: bool,
-    pub(crate) is_flatten_strict: bool,
     takes_stream: bool,
     returns_stream: bool,
     idle_ms: Option<u64>,
@@ -55,7 +55,7 @@ pub struct MethodInfo {
 
 impl MethodInfo {
     /// Describes a method of `service` with the wire name `name`. `signature` is the normalised
-    /// signature text, from which the signature key is computed.
+    /// signature text.
     pub const fn new(service: &'static str, name: &'static str, signature: &'static str) -> Self {
         Self {
             service,
@@ -71,14 +71,12 @@ impl MethodInfo {
                 error: None,
             },
             id: method_id(service, name),
-            key: signature_key(signature, 1),
+            arguments_type: None,
             index: 0,
             version: 1,
             idempotent: false,
             spawn: false,
             run_to_completion: false,
-            deny_dropped_fields: false,
-            is_flatten_strict: false,
             takes_stream: false,
             returns_stream: false,
             idle_ms: None,
@@ -105,6 +103,11 @@ impl MethodInfo {
     pub const fn called_with(mut self, arguments: &'static [&'static str]) -> Self {
         self.arguments = arguments;
         self
+    }
+
+    /// Whether the arguments are this tuple, or unknown.
+    pub(crate) fn may_take(&self, arguments: TypeId) -> bool {
+        self.arguments_type.is_none_or(|own| own == arguments)
     }
 
     /// Sets the names and the types of all arguments and the type of the reply, as written.
@@ -148,22 +151,6 @@ impl MethodInfo {
     pub const fn idempotent(mut self) -> Self {
         self.idempotent = true;
         self
-    }
-
-    /// Rejects a value that has an unknown field and lacks a known one in the same struct.
-    pub const fn deny_dropped_fields(mut self) -> Self {
-        self.deny_dropped_fields = true;
-        self
-    }
-
-    /// Also rejects any value that a struct with `flatten` ignores.
-    pub const fn deny_dropped_fields_strictly(mut self) -> Self {
-        self.is_flatten_strict = true;
-        self.deny_dropped_fields()
-    }
-
-    pub(crate) const fn denies_dropped_fields(&self) -> bool {
-        self.deny_dropped_fields
     }
 
     /// Spawns a task for each handler that a remote call starts.
@@ -210,7 +197,6 @@ impl MethodInfo {
     /// the types are the same.
     pub const fn version(mut self, version: u32) -> Self {
         self.version = version;
-        self.key = signature_key(self.signature, version);
         self
     }
 
@@ -253,13 +239,39 @@ impl MethodInfo {
 
     /// The signature key. Two nodes whose keys differ do not decode each other's bodies.
     pub const fn key(&self) -> [u8; 8] {
-        self.key
+        self.outline().key()
+    }
+
+    const fn outline(&self) -> Signature {
+        Signature {
+            arguments: self.arguments.len() as u8,
+            takes_stream: self.takes_stream,
+            returns_stream: self.returns_stream,
+            version: self.version,
+        }
     }
 
     /// The signature keys with trailing optional arguments dropped: see [`shorter`](Self::shorter).
     pub fn shorter_keys(&self) -> impl Iterator<Item = [u8; 8]> + use<> {
-        let version = self.version;
-        self.shorter.iter().map(move |signature| signature_key(signature, version))
+        self.outline().shorter_keys(self.shorter.len())
+    }
+
+    /// A hash of the signature as it is written. If it is equal on two nodes, their types are probably
+    /// similar.
+    pub(crate) const fn spelling(&self) -> u64 {
+        spelling(self.signature, self.version)
+    }
+
+    /// Whether a call that 0.1 has stored, with these hashes of its signature's spellings, may run. They
+    /// reveal its version only if the method is still spelled in the same way.
+    pub(crate) fn accepts_spellings(&self, stored: &[u64]) -> bool {
+        const MAX_VERSION: u32 = 100;
+
+        let is_stored = |version| {
+            let mut texts = [self.signature].into_iter().chain(self.shorter.iter().copied());
+            texts.any(|text| stored.contains(&spelling(text, version)))
+        };
+        is_stored(self.version) || (self.version == 1 && !(0..=MAX_VERSION).any(is_stored))
     }
 
     /// The index of the method within its service.
@@ -318,53 +330,5 @@ impl MethodInfo {
             Some(milliseconds) => Some(Duration::from_millis(milliseconds)),
             None => None,
         }
-    }
-}
-
-/// An eight-byte hash of a method's signature: its name, its version, and the types of its
-/// arguments and its reply. Two nodes whose keys differ never decode each other's bytes.
-///
-/// The hash covers the types as they are *written* in the trait: changing the fields of `User` does
-/// not change the hash. If two nodes have the same key, but the types differ in their fields, they
-/// send values with field names, so that fields can be added and removed. To change the meaning of
-/// a method, change its version: `#[api(version = 2)]`.
-///
-/// `Display` and `Debug` write it as 16 lower-case hexadecimal digits.
-#[derive(Clone, Copy, Eq, Hash, Ord, PartialEq, PartialOrd)]
-pub struct SignatureKey([u8; 8]);
-
-impl SignatureKey {
-    /// Creates a key from its eight bytes.
-    pub(crate) const fn from_bytes(bytes: [u8; 8]) -> Self {
-        Self(bytes)
-    }
-
-    /// The eight bytes.
-    pub(crate) const fn as_bytes(&self) -> &[u8; 8] {
-        &self.0
-    }
-}
-
-impl fmt::Display for SignatureKey {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
-    }
-}
-
-impl fmt::Debug for SignatureKey {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(self, f)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn signature_key_is_displayed_as_lower_case_hex() {
-        let key = SignatureKey::from_bytes([0, 1, 0x2a, 0xff, 9, 8, 7, 6]);
-        assert_eq!(key.to_string(), "00012aff09080706");
-        assert_eq!(format!("{key:?}"), "00012aff09080706");
     }
 }

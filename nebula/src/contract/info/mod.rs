@@ -16,6 +16,7 @@ pub(crate) mod method;
 pub(crate) mod policy;
 #[cfg(feature = "json")]
 pub(crate) mod schemas;
+pub(crate) mod signature;
 pub(crate) mod sticky_key;
 
 use std::time::Duration;
@@ -415,8 +416,6 @@ pub(crate) const REPLICA_SERVICE: &str = "nebula.replica";
 mod tests {
     use std::time::Duration;
 
-    use nebula_util::fnv::signature_key;
-
     use super::*;
 
     #[test]
@@ -425,7 +424,6 @@ mod tests {
         const TWO: MethodInfo = MethodInfo::new("Users", "find", "(u64)->Option<User>").version(2);
         assert_eq!(ONE.wire_id(), TWO.wire_id());
         assert_ne!(ONE.key(), TWO.key());
-        assert_ne!(ONE.key(), signature_key("(u32)->Option<User>", 1));
     }
 
     #[test]

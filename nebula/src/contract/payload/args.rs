@@ -14,14 +14,15 @@ use nebula_codec::read::{self, ReadError, take_map_head};
 #[cfg(feature = "testing")]
 use nebula_codec::shape::samples_of;
 use nebula_codec::shape::{ShapeError, shape_of};
-use nebula_codec::wire::{Malformed, Unencodable, Wire, decode, encode, expect_end, take};
+use nebula_codec::wire::{
+    Malformed, Unencodable, Wire, decode_message, encode_message, expect_end, take,
+};
 #[cfg(feature = "json")]
 use nebula_schema::{ReadFn, read_value};
 use nebula_util::fnv::{FNV_OFFSET, fnv1a};
 use nebula_util::text::Safe;
 use serde::de::IgnoredAny;
 
-use super::codec::CallCodec;
 #[cfg(feature = "json")]
 use super::json::named_args::JsonArgs;
 use crate::contract::info::MethodInfo;
@@ -31,6 +32,10 @@ use crate::contract::payload::sampled::SampledType;
 /// The arguments of a method: a tuple of up to eight [`Wire`] values.
 ///
 /// In the named encoding, the arguments are a map, so they can be reordered.
+#[diagnostic::on_unimplemented(
+    message = "`{Self}` is not the arguments of a method",
+    note = "the arguments are a tuple of owned values, such as `({Self},)` for one argument"
+)]
 pub trait Args: Sized + Send + 'static {
     /// Appends the arguments to `out`. `names` are the argument names of the method.
     fn encode(&self, format: Format, names: &[&str], out: &mut Vec<u8>) -> Result<(), Unencodable>;
@@ -71,7 +76,7 @@ macro_rules! args {
                     if format == Format::Cbor {
                         put_text(names.next().copied().unwrap_or_default(), out);
                     }
-                    if let Err(error) = encode($name, format, out) {
+                    if let Err(error) = encode_message($name, format, out) {
                         out.truncate(before);
                         return Err(error);
                     }
@@ -170,7 +175,7 @@ impl<'b> ArgDecoder<'b> {
             self.rest = rest;
             return Ok(value);
         };
-        decode(named.next().unwrap_or_default(), self.format)
+        decode_message(named.next().unwrap_or_default(), self.format)
     }
 }
 
@@ -198,7 +203,7 @@ fn named_args<'b>(
 
 /// Returns the error of a call with more arguments than the method has.
 #[cold]
-pub(crate) fn too_many_args(declared: &[&str], given: &[String]) -> Malformed {
+fn too_many_args(declared: &[&str], given: &[String]) -> Malformed {
     let unknown = given.iter().find(|name| !declared.contains(&name.as_str()));
     match unknown.map(|name| &name[..name.floor_char_boundary(MAX_NAME_BYTES)]) {
         Some(name) => Malformed::of(format!("unknown argument `{}`", Safe(name))),
@@ -229,9 +234,6 @@ pub(crate) fn split_args(bytes: &[u8]) -> Result<(Vec<String>, Vec<&[u8]>), Malf
     expect_end(rest)?;
     Ok((names, values))
 }
-
-/// `None` in the named encoding.
-pub(crate) const NULL: &[u8] = &[cbor::NULL];
 
 pub(crate) fn wrong_count(expected: usize, given: usize) -> String {
     let arguments = if expected == 1 { "argument" } else { "arguments" };
@@ -268,60 +270,41 @@ pub(crate) fn join_samples(arguments: &[Vec<Vec<u8>>], names: &[&str]) -> Vec<Ve
     (0..count).filter_map(join).collect()
 }
 
-/// Fills in the arguments that a call with this signature key lacks.
-///
-/// # Errors
-///
-/// The arguments do not match the key.
-pub(crate) fn complete_args(
-    method: &MethodInfo,
-    key: [u8; 8],
-    codec: CallCodec,
-    body: Bytes,
-) -> Result<Bytes, Malformed> {
-    // A positional call has the same types, and JSON arguments are completed as they are decoded.
-    if codec != CallCodec::Cbor {
-        return Ok(body);
-    }
-    let Some(key_index) = method.shorter_keys().position(|shorter| shorter == key) else {
-        return Ok(body);
-    };
-
-    let missing = key_index + 1;
+/// Adapts arguments in the named encoding from a signature with more or fewer trailing `Option`s. Any
+/// other mismatch is left for the decoder to report.
+pub(crate) fn fit_args(method: &MethodInfo, body: Bytes) -> Bytes {
     let declared = method.arguments();
-    let common = declared.len().saturating_sub(missing);
-    let (given, entries) = take_map_head(&body)?;
-    if given > common {
-        let declared = declared.get(..common).unwrap_or_default();
-        return Err(too_many_args(declared, &split_args(&body)?.0));
-    }
+    let fitted = || {
+        let (given, entries) = take_map_head(&body).ok()?;
+        let mut out = Vec::new();
+        match declared.get(given..) {
+            Some([]) => return None,
+            Some(missing) => {
+                (missing.len() <= method.shorter_keys().count()).then_some(())?;
+                put_head(cbor::MAP, declared.len() as u64, &mut out);
+                out.extend_from_slice(entries);
+                missing.iter().for_each(|name| put_none(name, &mut out));
+            }
+            None => {
+                // If the method has such an argument, it has lost an earlier one.
+                let (names, _) = split_args(&body).ok()?;
+                let surplus = names.get(declared.len()..)?;
+                surplus.iter().all(|name| !declared.contains(&name.as_str())).then_some(())?;
 
-    let mut out = Vec::with_capacity(body.len() + 32 * missing);
-    put_head(cbor::MAP, (given + missing) as u64, &mut out);
-    out.extend_from_slice(entries);
-    for name in declared.iter().skip(common) {
-        put_text(name, &mut out);
-        out.extend_from_slice(NULL);
-    }
-    Ok(out.into())
+                let mut nones = Vec::new();
+                surplus.iter().for_each(|name| put_none(name, &mut nones));
+                put_head(cbor::MAP, declared.len() as u64, &mut out);
+                out.extend_from_slice(entries.strip_suffix(&nones[..])?);
+            }
+        }
+        Some(out)
+    };
+    fitted().map_or(body, Bytes::from)
 }
 
-/// Removes trailing arguments from the named encoding, for a node that does not know them. Returns
-/// `None` if any of these arguments is `Some`.
-pub(crate) fn omit_trailing_args(missing: usize, args: &Bytes) -> Option<Bytes> {
-    let (given, mut entries) = take_map_head(args).ok()?;
-    let (names, values) = split_args(args).ok()?;
-    let common_count = given.checked_sub(missing)?;
-    for (name, value) in names.iter().zip(values).skip(common_count).rev() {
-        let mut entry = Vec::new();
-        put_text(name, &mut entry);
-        entry.extend_from_slice(NULL);
-        entries = (value == NULL).then(|| entries.strip_suffix(&entry[..]))??;
-    }
-    let mut out = Vec::with_capacity(args.len());
-    put_head(cbor::MAP, common_count as u64, &mut out);
-    out.extend_from_slice(entries);
-    Some(out.into())
+fn put_none(name: &str, out: &mut Vec<u8>) {
+    put_text(name, out);
+    out.push(cbor::NULL);
 }
 
 #[cfg(test)]

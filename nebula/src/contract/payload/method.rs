@@ -55,3 +55,15 @@ pub type Value<M> = <<M as Method>::Shape as ShapeOf<<M as Method>::Reply>>::Val
 
 /// The error type of the method `M`; `Infallible` if it returns no `Result`.
 pub type Error<M> = <<M as Method>::Shape as ShapeOf<<M as Method>::Reply>>::Error;
+
+/// Like [`MethodInfo::new`] with an index, for the method `M`.
+pub const fn method_info<M: Method>(
+    service: &'static str,
+    name: &'static str,
+    signature: &'static str,
+    index: u16,
+) -> MethodInfo {
+    let mut info = MethodInfo::new(service, name, signature).index(index);
+    info.arguments_type = Some(std::any::TypeId::of::<M::Args>());
+    info
+}

@@ -2,7 +2,6 @@
 
 pub(crate) mod args;
 pub(crate) mod codec;
-pub(crate) mod dropped_fields;
 pub(crate) mod error_codec;
 pub(crate) mod error_text;
 #[cfg(feature = "json")]

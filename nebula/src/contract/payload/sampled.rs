@@ -2,7 +2,7 @@
 
 use nebula_codec::Format;
 use nebula_codec::shape::{Names, filled_samples_of};
-use nebula_codec::wire::{Malformed, Wire, decode};
+use nebula_codec::wire::{Malformed, Wire, decode, decode_message};
 use nebula_codec::write::write_all_fields;
 use nebula_util::probing;
 
@@ -14,6 +14,8 @@ pub struct SampledType {
     pub(crate) samples: fn() -> TypeSamples,
     /// Decodes a value from CBOR, and encodes it again with [`write_all_fields`].
     pub(crate) round_trip: fn(&[u8]) -> Result<Vec<u8>, Malformed>,
+    /// Decodes a message in CBOR as a node does.
+    pub(crate) read_message: fn(&[u8]) -> Result<(), Malformed>,
 }
 
 #[derive(Clone)]
@@ -27,7 +29,12 @@ pub(crate) struct TypeSamples {
 
 impl SampledType {
     pub(crate) fn new<T: Wire>() -> Self {
-        Self { path: String::new(), samples: samples::<T>, round_trip: round_trip::<T> }
+        Self {
+            path: String::new(),
+            samples: samples::<T>,
+            round_trip: round_trip::<T>,
+            read_message: |bytes| decode_message::<T>(bytes, Format::Cbor).map(drop),
+        }
     }
 
     /// The same type as the content of this variant or argument.

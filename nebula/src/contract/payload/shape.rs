@@ -114,7 +114,7 @@ impl<T: Wire> ShapeOf<T> for Shape<false> {
     const IS_RESULT: bool = false;
 
     fn encode(reply: &T, format: Format, out: &mut Vec<u8>) -> Result<(), Unencodable> {
-        wire::encode(reply, format, out)
+        wire::encode_message(reply, format, out)
     }
 
     #[cfg(feature = "json")]
@@ -123,7 +123,7 @@ impl<T: Wire> ShapeOf<T> for Shape<false> {
     }
 
     fn decode(bytes: &[u8], format: Format) -> Result<T, Malformed> {
-        wire::decode(bytes, format)
+        wire::decode_message(bytes, format)
     }
 
     fn shape() -> Result<u64, ShapeError> {

@@ -15,16 +15,23 @@ use tokio::time::Instant;
 use super::codec::CallCodec;
 use super::values::TypedPayload;
 use crate::contract::fields::Stored;
+use crate::contract::info::MethodInfo;
 use crate::contract::info::limits::TIMEOUT_MAX;
 
 /// `Ok(())` in CBOR.
 const SUCCESS: &[u8] = b"\xa1\x62Ok\xf6";
 
+/// Whether 0.1 has stored the call for another version of the method.
+pub(crate) fn is_for_other_version(headers: &Headers, method: &MethodInfo) -> bool {
+    let spellings = headers.field().map(|Stored { spellings, .. }| spellings).unwrap_or_default();
+    !spellings.is_empty() && !method.accepts_spellings(&spellings)
+}
+
 /// Removes the field of a call that was just admitted, and restarts its timeout if the field asks
 /// for that. Returns whether the call is a stored call.
 pub(crate) fn admit(headers: &mut Headers, control: &CallControl) -> bool {
     let is_stored = headers.has_field::<Stored>();
-    if let Some(Stored { restarted_timeout: Some(timeout) }) = headers.take_field() {
+    if let Some(Stored { restarted_timeout: Some(timeout), .. }) = headers.take_field() {
         let timeout = timeout.min(TIMEOUT_MAX);
         let remaining = control.deadline().saturating_duration_since(Instant::now());
         // The caller has allowed one more extension for this restart. Extending by at least 1 µs

@@ -1,8 +1,7 @@
 //! The types key of a method: a fingerprint with which two nodes check that their types are equal.
 //!
-//! Nodes find each other by a method's signature key, which covers the types as they are written in
-//! the trait: `User` stays `User` whatever its fields. The *types* key covers all fields and
-//! variants. Values are encoded by position only between nodes with the same types key.
+//! Nodes find each other by a method's signature key, which covers no type. The *types* key covers
+//! all fields and variants. Values are encoded by position only between nodes with the same types key.
 
 use std::any::TypeId;
 use std::collections::BTreeMap;

@@ -97,7 +97,7 @@ mod calls {
     /// Every call failure has a status. Node names appear only in the internal status.
     #[test]
     fn every_call_error_has_a_status_whose_public_part_names_no_node() {
-        let key = crate::contract::info::method::SignatureKey::from_bytes([1; 8]);
+        let key = crate::contract::info::signature::SignatureKey::from_bytes([1; 8]);
         let rows: [(CallError<Status>, &str, u16, bool, &str); 11] = [
             (
                 CallError::NoProvider(CandidateReport::new("Users", "find").node("db@h1", "down")),

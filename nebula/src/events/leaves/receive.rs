@@ -63,7 +63,7 @@ impl Topic {
     /// Decodes an event with field names. This runs application code, which may panic.
     pub(crate) fn decode_with_key(&self, body: &[u8]) -> Option<(SharedEvent, Bytes)> {
         let decode = || {
-            let event = (self.decode)(body, Format::Cbor, &self.dropped_fields)?;
+            let event = (self.decode)(body, Format::Cbor)?;
             let key = (self.encoded_key)(&event).ok_or("cannot encode the key")?;
             Ok((event, key))
         };

@@ -29,7 +29,7 @@ pub(super) fn encode<E: Event>(
     let mut discarded = 0;
     let mut encode = |format| {
         let body = |out: &mut Vec<u8>| {
-            codec::encode_at_most(event, format, MAX_EVENT_BYTES, out)
+            codec::encode_message(event, format, MAX_EVENT_BYTES, out)
                 .map(|bytes| discarded = bytes.max(discarded))
         };
         EncodedEvent::encode(format, trace, time, key, body)

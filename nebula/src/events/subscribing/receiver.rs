@@ -258,7 +258,7 @@ impl Topic {
         frames.retain(|frame| frame.origin.is_none() || self.import_position.lock().is_new(frame));
 
         let decode = |frame: EventFrame<'b>| {
-            let decoded = (self.decode)(frame.body, frame.format, &self.dropped_fields);
+            let decoded = (self.decode)(frame.body, frame.format);
             let log_failure = |error: &String| {
                 tracing::debug!(
                     target: "nebula::pubsub::transfer",

@@ -95,8 +95,7 @@ impl SubscriptionGuard {
             let mut sort_time = 0;
             for frame in frames::read(&retained.events).unwrap_or_default() {
                 sort_time = frame.time.max(sort_time);
-                let log = &self.topic.dropped_fields;
-                let Ok(event) = (self.topic.decode)(frame.body, frame.format, log) else {
+                let Ok(event) = (self.topic.decode)(frame.body, frame.format) else {
                     continue;
                 };
                 let key = (self.topic.encoded_key)(&event)

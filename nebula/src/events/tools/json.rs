@@ -62,6 +62,17 @@ impl<'de> Deserialize<'de> for UntypedValue {
     }
 }
 
+/// JSON has no such numbers, so they are the strings of protobuf's JSON mapping.
+fn non_finite(number: f64) -> Option<UntypedValue> {
+    let name = match number {
+        f64::INFINITY => "Infinity",
+        f64::NEG_INFINITY => "-Infinity",
+        _ if number.is_nan() => "NaN",
+        _ => return None,
+    };
+    Some(UntypedValue::Text(name.to_owned()))
+}
+
 struct UntypedVisitor;
 
 /// Generates visitor methods that wrap their argument in a variant.
@@ -86,11 +97,17 @@ impl<'de> Visitor<'de> for UntypedVisitor {
         visit_i128(i128) => Signed,
         visit_u64(u64) => Unsigned,
         visit_u128(u128) => Unsigned,
-        visit_f32(f32) => F32,
-        visit_f64(f64) => F64,
         visit_str(&str) => Text,
         visit_string(String) => Text,
         visit_bytes(&[u8]) => Bytes,
+    }
+
+    fn visit_f32<E>(self, number: f32) -> Result<UntypedValue, E> {
+        Ok(non_finite(number.into()).unwrap_or(UntypedValue::F32(number)))
+    }
+
+    fn visit_f64<E>(self, number: f64) -> Result<UntypedValue, E> {
+        Ok(non_finite(number).unwrap_or(UntypedValue::F64(number)))
     }
 
     fn visit_none<E>(self) -> Result<UntypedValue, E> {
@@ -147,6 +164,7 @@ mod tests {
         assert_eq!(json_of(keys), r#"{"7":true,"18446744073709551615":false}"#);
         assert_eq!(json_of(BTreeMap::from([(-1_i8, ())])), r#"{"-1":null}"#);
         assert_eq!(json_of((u64::MAX, i64::MIN)), "[18446744073709551615,-9223372036854775808]");
+        assert_eq!(json_of((f32::NAN, f64::NEG_INFINITY)), r#"["NaN","-Infinity"]"#);
         assert_eq!(json_of(u128::MAX), u128::MAX.to_string());
         assert_eq!(json_of(i128::MIN), i128::MIN.to_string());
         assert_eq!(json_of((31.245270191439438_f64, 0.1_f32)), "[31.245270191439438,0.1]");

@@ -32,7 +32,7 @@ use nebula_util::sync::{Mutex, RwLock};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use super::event::{self, Event, EventInfo, SharedEvent};
+use super::event::{Event, EventInfo, SharedEvent};
 use super::imports::logic::positions::ImportPosition;
 use super::leaves::logic::positions::LeafPositions;
 use super::outcomes::metrics::TopicMetrics;
@@ -51,7 +51,6 @@ use crate::call::reply::NodeRef;
 use crate::contract::codec;
 use crate::contract::codec::CodecError;
 use crate::contract::context::trace::TraceContext;
-use crate::contract::payload::dropped_fields::DroppedFieldLog;
 use crate::node::Node;
 use crate::serve::instance::ServiceHandle;
 
@@ -71,8 +70,7 @@ pub(crate) struct Topic {
     /// Whether its events have keys.
     pub(crate) has_keys: bool,
     /// Decodes the body of an event. `Topic` is not generic, so such functions stand in for `E`.
-    pub(crate) decode: fn(&[u8], Format, &DroppedFieldLog) -> Result<SharedEvent, String>,
-    pub(crate) dropped_fields: Arc<DroppedFieldLog>,
+    pub(crate) decode: fn(&[u8], Format) -> Result<SharedEvent, String>,
     /// The [key](super::wire::key_bytes) of an event.
     pub(crate) encoded_key: fn(&SharedEvent) -> Option<Bytes>,
     /// Converts a key from postcard to CBOR.
@@ -159,9 +157,8 @@ impl Topic {
                 key: codec::type_key::<E::Key>().map(|key| key_type_fingerprint(key, E::INFO.key)),
             },
             has_keys: size_of::<E::Key>() > 0,
-            dropped_fields: Arc::clone(&node.server().dropped_fields),
-            decode: |bytes, format, log| {
-                event::decode::<E>(bytes, format, log).map(|event| Arc::new(event) as _)
+            decode: |bytes, format| {
+                codec::decode_message::<E>(bytes, format).map(|event| Arc::new(event) as _)
             },
             encoded_key: |event| key_bytes(event.downcast_ref::<E>()?.key()).ok().map(Bytes::from),
             key_to_cbor: |key| {

@@ -35,7 +35,6 @@ use crate::contract::fields::{ImportedAs, ImportedFrom, QueuedFor, RelayedFrom};
 use crate::contract::wire_keys::{CONCURRENCY_METADATA, FROM_LEAVES_METADATA, IDEMPOTENT_METADATA};
 use crate::events::contract::{EventSourceClient, EventWorker, HandleReply};
 use crate::events::error::SubscribeError;
-use crate::events::event;
 use crate::events::event::{Event, EventInfo};
 use crate::events::imports::logic::positions::AcceptedEvents;
 use crate::events::leaves::receive::relayed_publisher;
@@ -125,7 +124,6 @@ impl<'n, E: Event> JoinGroup<'n, E> {
         crate::events::topic::schemas::register_type::<E>(self.node);
 
         let handle = Arc::new(handle);
-        let dropped_fields = Arc::clone(&self.node.server().dropped_fields);
         let admitted = self.node.server().admitted.clone();
 
         let worker = WorkerService {
@@ -136,7 +134,7 @@ impl<'n, E: Event> JoinGroup<'n, E> {
             meter: group_meter(self.node, E::INFO.name, &self.group),
             log: Arc::clone(&self.node.server().work),
             handle: Box::new(move |body, publisher, cx| {
-                let event = event::decode::<E>(&body, Format::Cbor, &dropped_fields)?;
+                let event = crate::contract::codec::decode_message::<E>(&body, Format::Cbor)?;
                 let headers = cx.unrecorded_headers();
                 let publisher = if headers.has_field::<RelayedFrom>() {
                     relayed_publisher(E::INFO, cx, &key_bytes(event.key()).unwrap_or_default())?

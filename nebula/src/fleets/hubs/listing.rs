@@ -23,7 +23,7 @@ use super::protocol::{Details, Filter, Listed, Listing, Lookup, MethodFilter};
 use crate::cluster::Selector;
 use crate::cluster::{VersionRequirement, short_name};
 use crate::contract::info::is_internal_service;
-use crate::contract::info::method::SignatureKey;
+use crate::contract::info::signature::SignatureKey;
 use crate::contract::wire_keys::CLUSTERS_METADATA;
 
 const CLOCK_TTL: Duration = Duration::from_secs(60);

@@ -67,7 +67,7 @@ impl LastRunStore {
         // alone may never sync, and must still run its jobs.
         while recorded.is_none()
             && timeout(SYNC_WARNING_INTERVAL, self.shared.synced()).await.is_err()
-            && self.shared.get(name).is_none()
+            && !self.shared.contains(name)
             && !node.mesh().is_isolated()
             && node.mesh().view().nodes().len() > 1
         {
@@ -78,7 +78,12 @@ impl LastRunStore {
             );
         }
 
-        let (started_at_ms, age_ms) = latest(recorded, self.shared.get(name), now_ms())?;
+        // Only an application that uses this object's name can have written another type.
+        let shared = self.shared.get(name).unwrap_or_else(|error| {
+            tracing::error!(target: "nebula::lock::jobs", job = name, %error, "cannot read the last run");
+            None
+        });
+        let (started_at_ms, age_ms) = latest(recorded, shared, now_ms())?;
         Some(LastRun {
             started_at_ms,
             age: Duration::from_millis(age_ms),

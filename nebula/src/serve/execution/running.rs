@@ -26,7 +26,6 @@ use super::span::ServerSpan;
 use crate::contract::context::trace::{needs_server_span, new_span};
 use crate::contract::context::{Context, HandlerScope};
 use crate::contract::payload::codec::CallCodec;
-use crate::contract::payload::dropped_fields::DroppedFieldLog;
 use crate::contract::payload::streams::output::HandlerOutput;
 use crate::contract::payload::values::TypedPayload;
 use crate::observe::meter::WorkMeter;
@@ -88,20 +87,7 @@ pub(crate) fn decode_into<'v>(
         Some(values) => &mut **values,
         None => &mut **values.insert(served.dispatch().empty_values(method_index)?),
     };
-    let mut read = || codec.read_args(args, &mut *values);
-    // Only the named encoding can contain fields that this node's types lack, which are logged.
-    let decoded = if codec == CallCodec::Cbor {
-        DroppedFieldLog::check_call(
-            served.dropped_fields(),
-            served.info().at(method_index),
-            codec,
-            read,
-        )
-    } else {
-        read()
-    };
-
-    decoded.map_err(RpcError::Malformed)?;
+    codec.read_args(args, &mut *values).map_err(RpcError::Malformed)?;
     Ok(values)
 }
 

@@ -138,7 +138,6 @@ impl Service {
         let grace = self.grace.unwrap_or(node.grace);
         core.set_grace(grace);
         core.set_max_body(node.mesh.limits().max_body);
-        core.set_dropped_fields(&node.dropped_fields);
         core.activity().set_log(&node.work);
         if let Some(key) = &self.fairness_header {
             core.set_fairness_header(key);

@@ -1,5 +1,6 @@
 //! The plugin view of a call, before its method runs and after it completes.
 
+use std::any::TypeId;
 use std::any::type_name;
 use std::fmt;
 use std::time::Duration;
@@ -11,6 +12,7 @@ use super::host::Host;
 use super::refusal::Refusal;
 use crate::contract::context::{Caller, Context};
 use crate::contract::info::MethodInfo;
+use crate::contract::payload::args::Args;
 use crate::contract::payload::codec::CallCodec;
 use crate::contract::payload::streams::output::HandlerOutput;
 use crate::contract::payload::values::TypedPayload;
@@ -88,8 +90,26 @@ impl Inbound<'_> {
         self.host
     }
 
-    /// The arguments, if they have the type `T` and the method has not taken them yet.
-    pub fn args<T: 'static>(&mut self) -> Option<&mut T> {
+    /// The arguments, if they are the tuple `T`, such as `(String,)`, and the method has not taken them
+    /// yet.
+    ///
+    /// # Panics
+    ///
+    /// If no method of the service takes `T`, which fails the call. Otherwise a mistake in `T` would
+    /// skip the plugin's check. `()` is always allowed.
+    #[track_caller]
+    pub fn args<T: Args>(&mut self) -> Option<&mut T> {
+        let (wanted, methods) = (TypeId::of::<T>(), || self.host.methods());
+        assert!(
+            wanted == TypeId::of::<()>()
+                || self.method.may_take(wanted)
+                || methods().is_empty()
+                || methods().iter().any(|method| method.may_take(wanted)),
+            "no method of `{}` takes the arguments `{}`",
+            self.host.service(),
+            type_name::<T>()
+        );
+
         self.progress.save_args(self.values);
         self.values.args()?.downcast_mut()
     }

@@ -19,12 +19,13 @@ use super::stream_handler::StreamingCall;
 use crate::cluster::callers::signed_caller;
 use crate::contract::context::Context;
 use crate::contract::context::trace::needs_server_span;
+use crate::contract::fields::Spelling;
 use crate::contract::fields::{
     Encoding, KeepDeadline, LoadReport, MethodError, ReadableTypes, ReadsStream, RunTime,
     WantsReport,
 };
 use crate::contract::info::MethodInfo;
-use crate::contract::payload::args::complete_args;
+use crate::contract::payload::args::fit_args;
 use crate::contract::payload::codec::CallCodec;
 use crate::contract::payload::stored;
 use crate::contract::payload::streams::item::ItemDecoder;
@@ -133,14 +134,11 @@ impl CallRunner {
 
         let mut encoding = CallEncoding::SameTypes;
         if !call.headers.is_blank() || !self.has_same_types {
-            // Behind a bridge, the caller cannot tell which types it will meet.
-            if let Some(ReadableTypes(readable)) = call.headers.checked_field()? {
-                call.headers.take_field::<ReadableTypes>();
-                let theirs = exported.types_key(call.method).unwrap_or(NO_KEY);
-                if !readable.contains(&theirs) {
-                    return Poll::Ready(Err(HandlerError::Incompatible { theirs }));
-                }
-            }
+            check_types(
+                &mut call.headers,
+                method,
+                exported.types_key(call.method).unwrap_or(NO_KEY),
+            )?;
 
             // A request about the method does not run it, and neither does one of an unknown kind.
             if let Some(request) = call.headers.checked_field()? {
@@ -308,6 +306,27 @@ impl Drop for CallRunner {
     }
 }
 
+/// Rejects a call whose fields ask for other types than those with this key, and removes those fields.
+#[inline(never)]
+fn check_types(
+    headers: &mut Headers,
+    method: &MethodInfo,
+    key: [u8; 8],
+) -> Result<(), HandlerError> {
+    // Behind a bridge, the caller cannot tell which types it will meet.
+    let readable = headers.checked_field()?;
+    headers.take_field::<ReadableTypes>();
+
+    let is_unreadable = readable.is_some_and(|ReadableTypes(keys)| !keys.contains(&key));
+    let is_respelled = headers
+        .take_field()
+        .is_some_and(|Spelling(theirs)| theirs != method.spelling() && theirs.to_be_bytes() != key);
+    if is_unreadable || is_respelled || stored::is_for_other_version(headers, method) {
+        return Err(HandlerError::Incompatible { theirs: key });
+    }
+    Ok(())
+}
+
 /// Determines the encoding of a call that has fields or other types, and removes the fields that
 /// concern it. For a stored call, also restarts the timeout.
 #[inline(never)]
@@ -336,9 +355,9 @@ fn negotiate(
         }
     }
 
-    // A caller with a shorter signature may omit arguments, which are filled in here.
-    call.body = complete_args(method, call.key, encoding.codec(), std::mem::take(&mut call.body))
-        .map_err(|error| HandlerError::Malformed(error.to_string()))?;
+    if encoding.codec() == CallCodec::Cbor {
+        call.body = fit_args(method, std::mem::take(&mut call.body));
+    }
     Ok(encoding)
 }
 
@@ -372,8 +391,7 @@ fn start_streaming(
     let control = cx.control();
     let codec = format.encoding.codec();
     let method_index = method.position();
-    let dropped_fields = served.dropped_fields().cloned();
-    values.receive_input(&control, ItemDecoder { codec, method, dropped_fields });
+    values.receive_input(&control, ItemDecoder { codec });
     if cx.take_field::<KeepDeadline>().is_none() {
         // The caller's idle timeout replaces the deadline, and the caller enforces it.
         values.input().inspect(|input| input.progress().lift_deadline_on_wait());

@@ -61,7 +61,7 @@ use crate::node::support::{DIRECTORY_TIMEOUT, others_serving};
 /// let online = node.shared(ONLINE);
 ///
 /// let phone = online.track("ada", "phone".into())?;
-/// assert_eq!(online.get("ada"), ["phone"]);
+/// assert_eq!(online.get("ada")?, ["phone"]);
 /// drop(phone);
 /// assert!(!online.contains("ada"));
 /// # node.shutdown().await
@@ -90,23 +90,23 @@ impl<K: Wire, V: Wire> Presence<K, V> {
     }
 
     /// The values of all entries with this key. Empty if there is none.
-    pub fn get(&self, key: impl IntoKey<K>) -> Vec<V> {
+    ///
+    /// # Errors
+    ///
+    /// [`SharedError::OtherType`] if this program cannot read one of them.
+    pub fn get(&self, key: impl IntoKey<K>) -> Result<Vec<V>, SharedError> {
         let name = &self.object.id;
         let values = self.read(key, |state, keys, key| state.values(name, keys, key));
-        values.iter().filter_map(|value| value.decode(name)).collect()
+        values.iter().map(|value| value.decode(name)).collect()
     }
 
     /// Whether there is an entry with this key.
     pub fn contains(&self, key: impl IntoKey<K>) -> bool {
         let Ok(key) = key.with_key(Encoded::key) else { return false };
         let name = &self.object.id;
-        let is_decodable = |value: &Encoded| value.decode::<V>(name).is_some();
-        let first = self.object.with_key_lookup(|state, keys| {
-            keys.equivalents(&key).find_map(|key| state.first_value(name, key))
-        });
-        // The other values are decoded only if the first has a different type.
-        let all = || self.object.with_key_lookup(|state, keys| state.values(name, keys, &key));
-        first.is_some_and(|first| is_decodable(&first) || all().iter().any(is_decodable))
+        self.object.with_key_lookup(|state, keys| {
+            keys.equivalents(&key).any(|key| state.table.objects.find(&**name, key).is_some())
+        })
     }
 
     /// The nodes that have entries with this key, including this node. Useful for routing a call to
@@ -151,7 +151,11 @@ impl<K: Wire, V: Wire> Presence<K, V> {
     }
 
     /// All keys, each with the values of its entries, in no particular order.
-    pub fn entries(&self) -> Vec<(K, Vec<V>)> {
+    ///
+    /// # Errors
+    ///
+    /// [`SharedError::OtherType`] if this program cannot read one of them.
+    pub fn entries(&self) -> Result<Vec<(K, Vec<V>)>, SharedError> {
         let name = &self.object.id;
         let entries: Vec<_> = self.object.with_key_lookup(|state, keys| {
             let objects = &state.table.objects;
@@ -160,34 +164,35 @@ impl<K: Wire, V: Wire> Presence<K, V> {
             let all = objects.keys(&**name).filter(|(key, _)| keys.is_first(key, is_stored));
             all.map(|(key, _)| (key.clone(), state.values(name, keys, key))).collect()
         });
-        entries.iter().filter_map(|(key, values)| decode(name, key, values)).collect()
+        entries.iter().map(|(key, values)| decode(name, key, values)).collect()
     }
 
     /// Watches the entries: first the existing ones, in no particular order, then each change.
     /// [`Change::Put`] carries the values of all entries of the key, whether the key is new or its
-    /// entries have changed.
+    /// entries have changed. An entry that this program cannot read yields an error, after which the
+    /// stream continues.
     ///
     /// ```no_run
-    /// # async fn example(online: nebula::shared::Presence<u64, String>) {
+    /// # async fn example(online: nebula::shared::Presence<u64, String>) -> nebula::Result<()> {
     /// use nebula::shared::Change;
     ///
     /// let mut changes = online.watch();
     /// while let Some(change) = changes.next().await {
-    ///     match change {
+    ///     match change? {
     ///         Change::Put(user, devices) => println!("{user} is here with {devices:?}"),
     ///         Change::Gone(user) => println!("{user} has left"),
     ///     }
     /// }
+    /// # Ok(())
     /// # }
     /// ```
-    pub fn watch(&self) -> Watch<Change<K, Vec<V>>> {
+    pub fn watch(&self) -> Watch<Result<Change<K, Vec<V>>, SharedError>> {
         Watch::new(Arc::clone(&self.object) as _, |name, change| {
             let KeyChange { key, was_present, values } = change;
-            match decode(name, key, values) {
-                Some((key, values)) => Some(Change::Put(key, values)),
-                None if *was_present => key.decode(name).map(Change::Gone),
-                None => None,
+            if values.is_empty() {
+                return was_present.then(|| key.decode(name).map(Change::Gone));
             }
+            Some(decode(name, key, values).map(|(key, values)| Change::Put(key, values)))
         })
     }
 
@@ -216,17 +221,22 @@ pub(super) fn replicate(node: &Node) {
     presence_hub(node);
 }
 
-/// Decodes a key and the values of its entries. `None` if the key or all values have a different
-/// type.
-fn decode<K: Wire, V: Wire>(name: &str, key: &Encoded, values: &[Encoded]) -> Option<(K, Vec<V>)> {
-    let values: Vec<V> = values.iter().filter_map(|value| value.decode(name)).collect();
-    if values.is_empty() { None } else { Some((key.decode(name)?, values)) }
+/// Decodes a key and the values of its entries.
+fn decode<K: Wire, V: Wire>(
+    name: &str,
+    key: &Encoded,
+    values: &[Encoded],
+) -> Result<(K, Vec<V>), SharedError> {
+    Ok((
+        key.decode(name)?,
+        values.iter().map(|value| value.decode(name)).collect::<Result<_, _>>()?,
+    ))
 }
 
 impl<K: Wire, V: Wire> OpenObject for Presence<K, V> {
     fn open(node: &Node, key: Key<Self>) -> Self {
         let hub = presence_hub(node);
-        let decoder = EntryDecoder::for_entries::<K, V>();
+        let decoder = EntryDecoder::for_keys::<K>();
         let object = ObjectHandle { hub, id: key.name().into(), decoder };
         Self { node: node.clone(), object: Arc::new(object), types: PhantomData }
     }

@@ -31,7 +31,7 @@ use crate::state::{Change, Key, SharedError, Watch};
 /// let node = Node::builder("web-1").realm("doc-map").start().await?;
 /// let flags = node.shared(FLAGS);
 /// flags.insert("dark-mode", true)?;
-/// assert_eq!(flags.get("dark-mode"), Some(true));
+/// assert_eq!(flags.get("dark-mode")?, Some(true));
 /// flags.remove("dark-mode")?;
 /// assert!(flags.is_empty());
 /// # node.shutdown().await
@@ -43,18 +43,21 @@ pub struct Map<K, V> {
 }
 
 impl<K: Wire, V: Wire> Map<K, V> {
-    /// Sets the value of a key.
+    /// Sets the value of a key. It keeps the fields of the old value that `V` does not know.
     ///
     /// # Errors
     ///
     /// Fails if the key exceeds 1 KiB, the value exceeds 16 KiB, the shared objects total 64 MiB,
-    /// or the node has stopped. On error, the map is unchanged.
+    /// or the node has stopped. Also fails if the old value has [another type](SharedError::OtherType);
+    /// to replace it anyway, remove the key first. On error, the map is unchanged.
     pub fn insert(
         &self,
         key: impl IntoKey<K>,
         value: V,
     ) -> Result<ReplicatedWrite<'_>, SharedError> {
-        self.object.put(key.with_key(Encoded::key)?, Encoded::value(&value)?)
+        let key = key.with_key(Encoded::key)?;
+        let value = Encoded::replacement(self.object.get(&key), &value, self.object.name())?;
+        self.object.put(key, value)
     }
 
     /// Removes a key, if present. A concurrent insert on another node wins over the removal.
@@ -68,15 +71,22 @@ impl<K: Wire, V: Wire> Map<K, V> {
     }
 
     /// The value of a key.
-    pub fn get(&self, key: impl IntoKey<K>) -> Option<V> {
-        // A key that cannot be encoded was never inserted.
-        let key = key.with_key(Encoded::key).ok()?;
-        self.object.get(&key)?.decode(self.object.name())
+    ///
+    /// # Errors
+    ///
+    /// [`SharedError::OtherType`] if this program cannot read it.
+    pub fn get(&self, key: impl IntoKey<K>) -> Result<Option<V>, SharedError> {
+        self.stored(key).map(|value| value.decode(self.object.name())).transpose()
     }
 
-    /// Whether the map contains the key.
+    /// Whether the map contains the key, even with a value that this program cannot read.
     pub fn contains(&self, key: impl IntoKey<K>) -> bool {
-        self.get(key).is_some()
+        self.stored(key).is_some()
+    }
+
+    fn stored(&self, key: impl IntoKey<K>) -> Option<Encoded> {
+        // A key that cannot be encoded was never inserted.
+        self.object.get(&key.with_key(Encoded::key).ok()?)
     }
 
     /// The number of keys.
@@ -90,19 +100,24 @@ impl<K: Wire, V: Wire> Map<K, V> {
     }
 
     /// All keys with their values, in no particular order.
-    pub fn entries(&self) -> Vec<(K, V)> {
+    ///
+    /// # Errors
+    ///
+    /// [`SharedError::OtherType`] if this program cannot read one of them.
+    pub fn entries(&self) -> Result<Vec<(K, V)>, SharedError> {
         let name = self.object.name();
         let entries = self.object.entries().into_iter();
-        entries.filter_map(|(key, value)| Some((key.decode(name)?, value.decode(name)?))).collect()
+        entries.map(|(key, value)| Ok((key.decode(name)?, value.decode(name)?))).collect()
     }
 
-    /// Watches the map: first the existing keys, in no particular order, then each change.
-    pub fn watch(&self) -> Watch<Change<K, V>> {
+    /// Watches the map: first the existing keys, in no particular order, then each change. An entry that
+    /// this program cannot read yields an error, after which the stream continues.
+    pub fn watch(&self) -> Watch<Result<Change<K, V>, SharedError>> {
         Watch::new(Arc::clone(&self.object) as _, |name, change| {
-            let key = change.key.decode(name)?;
-            match change.values.first().and_then(|value| value.decode(name)) {
-                Some(value) => Some(Change::Put(key, value)),
-                None => change.was_present.then_some(Change::Gone(key)),
+            let key = change.key.decode(name);
+            match change.values.first() {
+                Some(value) => Some(key.and_then(|key| Ok(Change::Put(key, value.decode(name)?)))),
+                None => change.was_present.then(|| key.map(Change::Gone)),
             }
         })
     }
@@ -123,12 +138,8 @@ impl<K: Wire, V: Wire> Map<K, V> {
 
 impl<K: Wire, V: Wire> OpenObject for Map<K, V> {
     fn open(node: &Node, key: Key<Self>) -> Self {
-        let object = ReplicatedObject::open(
-            node,
-            Kind::MAP,
-            key.name(),
-            EntryDecoder::for_entries::<K, V>(),
-        );
+        let object =
+            ReplicatedObject::open(node, Kind::MAP, key.name(), EntryDecoder::for_keys::<K>());
         Self { object, types: PhantomData }
     }
 }
@@ -151,7 +162,7 @@ impl_shared_object!(Map<K, V> { object, types });
 /// let banned = node.shared(BANNED);
 /// banned.insert("mallory")?;
 /// assert!(banned.contains("mallory"));
-/// assert_eq!(banned.values(), ["mallory"]);
+/// assert_eq!(banned.values()?, ["mallory"]);
 /// # node.shutdown().await
 /// # }
 /// ```
@@ -207,17 +218,22 @@ impl<T: Wire> Set<T> {
     }
 
     /// All values, in no particular order.
-    pub fn values(&self) -> Vec<T> {
+    ///
+    /// # Errors
+    ///
+    /// [`SharedError::OtherType`] if this program cannot read one of them.
+    pub fn values(&self) -> Result<Vec<T>, SharedError> {
         let entries = self.object.entries();
-        entries.iter().filter_map(|(value, _)| value.decode(self.object.name())).collect()
+        entries.iter().map(|(value, _)| value.decode(self.object.name())).collect()
     }
 
-    /// Watches the set: first the existing values, in no particular order, then each change.
-    pub fn watch(&self) -> Watch<SetChange<T>> {
+    /// Watches the set: first the existing values, in no particular order, then each change. A value that
+    /// this program cannot read yields an error, after which the stream continues.
+    pub fn watch(&self) -> Watch<Result<SetChange<T>, SharedError>> {
         Watch::new(Arc::clone(&self.object) as _, |name, change| {
             let is_present = !change.values.is_empty();
             let to_change = if is_present { SetChange::Inserted } else { SetChange::Removed };
-            change.key.decode(name).map(to_change)
+            Some(change.key.decode(name).map(to_change))
         })
     }
 
@@ -259,9 +275,9 @@ impl_shared_object!(Set<T> { object, value });
 /// # async fn main() -> nebula::Result<()> {
 /// let node = Node::builder("web-1").realm("doc-register").start().await?;
 /// let banner = node.shared(BANNER);
-/// assert_eq!(banner.get(), None);
+/// assert_eq!(banner.get()?, None);
 /// banner.set("closed on Monday".into())?;
-/// assert_eq!(banner.get().as_deref(), Some("closed on Monday"));
+/// assert_eq!(banner.get()?.as_deref(), Some("closed on Monday"));
 /// # node.shutdown().await
 /// # }
 /// ```
@@ -276,26 +292,32 @@ fn key() -> Encoded {
 }
 
 impl<T: Wire> Register<T> {
-    /// Sets the value.
+    /// Sets the value. It keeps the fields of the old value that `T` does not know.
     ///
     /// # Errors
     ///
     /// Fails if the value exceeds 16 KiB, the shared objects total 64 MiB, or the node has stopped.
-    /// On error, the register keeps its value.
+    /// Also fails if the old value has [another type](SharedError::OtherType), so give a register with a
+    /// new type a new name. On error, the register keeps its value.
     pub fn set(&self, value: T) -> Result<ReplicatedWrite<'_>, SharedError> {
-        self.object.put(key(), Encoded::value(&value)?)
+        let value = Encoded::replacement(self.object.get(&key()), &value, self.object.name())?;
+        self.object.put(key(), value)
     }
 
     /// The value. `None` if it was never set.
-    pub fn get(&self) -> Option<T> {
-        self.object.get(&key())?.decode(self.object.name())
+    ///
+    /// # Errors
+    ///
+    /// [`SharedError::OtherType`] if this program cannot read it.
+    pub fn get(&self) -> Result<Option<T>, SharedError> {
+        self.object.get(&key()).map(|value| value.decode(self.object.name())).transpose()
     }
 
     /// Watches the value: first the current one, if set, then each change. Unread changes are
-    /// coalesced.
-    pub fn watch(&self) -> Watch<T> {
+    /// coalesced. A value that this program cannot read yields an error, after which the stream continues.
+    pub fn watch(&self) -> Watch<Result<T, SharedError>> {
         Watch::new(Arc::clone(&self.object) as _, |name, change| {
-            change.values.first()?.decode(name)
+            Some(change.values.first()?.decode(name))
         })
     }
 

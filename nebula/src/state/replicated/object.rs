@@ -112,11 +112,11 @@ impl ReplicatedObject {
     /// The value of a key.
     pub(super) fn get(&self, key: &Encoded) -> Option<Encoded> {
         self.handle.with_key_lookup(|state, keys| {
-            state.replica.store.get_winner(&self.handle.id, keys.decodable(key)).cloned()
+            state.replica.store.get_winner(&self.handle.id, keys.equivalents(key)).cloned()
         })
     }
 
-    /// The number of keys that this program can decode.
+    /// The number of keys.
     pub(super) fn len(&self) -> usize {
         self.handle.with_keys(|state, keys| {
             let objects = &state.replica.store.objects;
@@ -137,7 +137,7 @@ impl ReplicatedObject {
                 if keys.are_unique() {
                     value
                 } else {
-                    store.get_winner(&self.handle.id, keys.decodable(key)).unwrap_or(value)
+                    store.get_winner(&self.handle.id, keys.equivalents(key)).unwrap_or(value)
                 }
             };
             entries.map(|(key, stored)| (key.clone(), value(key, stored).clone())).collect()

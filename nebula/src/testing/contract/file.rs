@@ -16,7 +16,7 @@ const HEADER: &str = "\
 
 /// The line in which the user accepts changes.
 const ACCEPTED_CHANGES_TEMPLATE: &str = "\
-# Pairs of a removed and an added field that lose no value, as \"old -> new\".
+# Renamed fields whose new name the last release has as an alias, as \"old -> new\".
 intended = []
 ";
 

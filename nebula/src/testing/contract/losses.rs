@@ -13,14 +13,6 @@ use super::file::{Field, TypeFile, from_hex};
 use super::tree::{CborTree, FieldPaths};
 use crate::contract::payload::sampled::{SampledType, TypeSamples};
 
-/// What the user has declared about changes of fields.
-#[derive(Clone, Copy)]
-pub(super) struct FieldChangeRules<'a> {
-    /// The accepted pairs of fields, as `old -> new`.
-    pub(super) intended: &'a [String],
-    pub(super) denies_dropped_fields: bool,
-}
-
 #[derive(Default)]
 pub(super) struct Incompatibilities {
     pub(super) reasons: BTreeSet<String>,
@@ -30,12 +22,7 @@ pub(super) struct Incompatibilities {
 
 impl Incompatibilities {
     /// Compares one type.
-    pub(super) fn compare(
-        &mut self,
-        released: &TypeFile,
-        ty: &SampledType,
-        rules: FieldChangeRules<'_>,
-    ) {
+    pub(super) fn compare(&mut self, released: &TypeFile, ty: &SampledType, intended: &[String]) {
         let TypeSamples { values, names, .. } = &(ty.samples)();
         let flattened = values.iter().filter(|value| has_indefinite_map(value));
         let flattened =
@@ -63,7 +50,7 @@ impl Incompatibilities {
                         names,
                         flattened,
                         compared_structs,
-                        rules,
+                        intended,
                         old,
                         new,
                         incompatibilities: self,
@@ -91,7 +78,8 @@ struct Comparison<'a> {
     flattened: &'a [CborTree<'a>],
     /// The structs whose defaults were compared. Samples repeat most of them.
     compared_structs: &'a mut BTreeSet<Vec<String>>,
-    rules: FieldChangeRules<'a>,
+    /// The renames that the user has declared safe, as `old -> new`.
+    intended: &'a [String],
     old: &'a CborTree<'a>,
     new: &'a CborTree<'a>,
     incompatibilities: &'a mut Incompatibilities,
@@ -115,7 +103,6 @@ impl<'a> Comparison<'a> {
             BTreeSet::from_iter(new.entries().iter().filter_map(|(key, _)| key.as_text()));
         let is_unseen_struct = self.compared_structs.insert(old.struct_id(old_path));
         let mut removed = Vec::new();
-        let mut omits_a_field = false;
         for (key, value) in old.entries() {
             let path = key.entry_path(old_path);
             let name = key.as_text().unwrap_or_default();
@@ -138,34 +125,22 @@ impl<'a> Comparison<'a> {
                 EntryHandling::Ignored | EntryHandling::Other => None,
             });
             let Some((new_key, new_value)) = successor.map(|index| &new.entries()[index]) else {
-                removed.push((path, name));
+                removed.push(path);
                 continue;
             };
             let new_path = new_key.entry_path(new_path);
             let new_name = new_key.as_text().unwrap_or_default();
             added.remove(new_name);
-            omits_a_field |= self.old_fields(&path).any(|field| field.omitted);
             if is_unseen_struct && self.old_fields(&path).next().is_some() {
                 self.compare_defaults(&path, &round_tripped.field(&new_path, new_name, self.names));
             }
             self.compare_values((&path, value), (&new_path, new_value));
         }
-        let unknown = added.first().or(removed.first().map(|(_, name)| name));
-        let may_lack_a_field = omits_a_field || !(added.is_empty() || removed.is_empty());
-        if let Some(name) = unknown.filter(|_| self.rules.denies_dropped_fields && may_lack_a_field)
-        {
-            let path = self.display_path(&format!("{old_path}/{name}"));
-            self.incompatibilities.reasons.insert(format!(
-                "one release does not know `{path}`, and another field of that struct may be \
-                 missing, so `deny_dropped_fields` rejects the message; add and remove fields in \
-                 separate releases, and not beside `skip_serializing_if`"
-            ));
-        }
         if !removed.is_empty() {
             self.check_flattened_options((old_path, old), (new_path, new));
         }
-        for (path, name) in removed {
-            self.check_removed(&path, name, &added);
+        for path in removed {
+            self.check_removed(&path, &added);
         }
     }
 
@@ -204,7 +179,7 @@ impl<'a> Comparison<'a> {
                         self.display_path(&path)
                     ));
                 } else if !matches!(sample.entry_handling(name), EntryHandling::Field(_)) {
-                    self.check_removed(&path, name, &revealed);
+                    self.check_removed(&path, &revealed);
                 }
             }
         }
@@ -220,7 +195,7 @@ impl<'a> Comparison<'a> {
     }
 
     fn is_intended(&self, old: &str, new: &str) -> bool {
-        let mut pairs = self.rules.intended.iter().filter_map(|pair| pair.split_once("->"));
+        let mut pairs = self.intended.iter().filter_map(|pair| pair.split_once("->"));
         pairs.any(|pair| (pair.0.trim(), pair.1.trim()) == (old, new))
     }
 
@@ -241,20 +216,17 @@ impl<'a> Comparison<'a> {
         }
     }
 
-    fn check_removed(&mut self, path: &str, old: &str, added: &BTreeSet<&str>) {
+    fn check_removed(&mut self, path: &str, added: &BTreeSet<&str>) {
         let display_path = self.display_path(path);
         if self.old_fields(path).map(|field| field.default.is_none()).min() == Some(true) {
             let reason = format!("the old types require `{display_path}`, which is no longer sent");
             self.incompatibilities.reasons.insert(reason);
         }
         for new in added {
-            if !self.is_intended(old, new) {
-                self.incompatibilities.reasons.insert(format!(
-                    "`{display_path}` was removed and `{new}` was added, so if that is a rename, its value \
-                     is lost; rename it in two releases, or if the fields are unrelated, add \
-                     \"{old} -> {new}\" to `intended` in the file"
-                ));
-            }
+            self.incompatibilities.reasons.insert(format!(
+                "`{display_path}` was removed and `{new}` was added, which nodes reject as a rename; \
+                 rename a field in two releases, and add and remove unrelated fields in separate ones"
+            ));
         }
     }
 

@@ -10,7 +10,7 @@ use nebula_util::probing;
 
 use super::fields;
 use super::file::{Samples, TypeFile, from_hex, to_hex};
-use super::losses::{FieldChangeRules, Incompatibilities};
+use super::losses::Incompatibilities;
 use super::tree::{CborTree, FieldPaths};
 use crate::contract::payload::sampled::{SampledType, TypeSamples};
 
@@ -78,16 +78,17 @@ impl Message<'_> {
     }
 
     /// Lists the reasons why the two releases cannot exchange this message.
-    pub(super) fn compare(&self, released: &Samples, rules: FieldChangeRules<'_>) -> Vec<String> {
+    pub(super) fn compare(&self, released: &Samples, intended: &[String]) -> Vec<String> {
         let mut incompatibilities = Incompatibilities::default();
         let old_types = released.types.clone().unwrap_or_else(|| self.split_samples(released));
         for (position, ty) in self.types.iter().enumerate() {
             let by_name = old_types.iter().find(|old| old.path == ty.path);
             if let Some(old) = by_name.or(old_types.get(position).filter(|_| self.is_positional)) {
-                incompatibilities.compare(old, ty, rules);
+                incompatibilities.compare(old, ty, intended);
             }
         }
         let Incompatibilities { mut reasons, safely_renamed } = incompatibilities;
+        let has_rename = reasons.iter().any(|reason| reason.contains("was removed and"));
         let mut old = FieldPaths::default();
         for sample in &released.samples {
             let Some(sample) = from_hex(sample) else {
@@ -95,7 +96,10 @@ impl Message<'_> {
                 continue;
             };
             old.add(&sample);
-            if let Err(why) = self.read(&sample) {
+            // A rename has a more precise report.
+            if let Err(why) = self.read(&sample)
+                && !(has_rename && why.to_string().contains("would be lost"))
+            {
                 reasons.insert(format!("the current types cannot decode old values: {why}"));
             }
         }
@@ -159,8 +163,7 @@ impl fmt::Display for Gaps {
             write!(
                 f,
                 "\nThis test cannot check fields with `skip_serializing_if` in or beside `flatten`, \
-                 which these messages use: {}. `deny_dropped_fields = \"strict\"` rejects their \
-                 renames at run time.",
+                 which these messages use: {}. Never rename such a field.",
                 list(&self.flattened)
             )?;
         }

@@ -14,12 +14,12 @@ use nebula_codec::shape::samples_of;
 use nebula_util::discard::Discard as _;
 
 use self::file::{ContractFile, MethodFile, from_hex};
-use self::losses::FieldChangeRules;
 use self::message::{Gaps, Message};
 use crate::bootstrap::serve::Servable;
 use crate::contract::info::MethodInfo;
-use crate::contract::info::method::SignatureKey;
-use crate::contract::payload::args::complete_args;
+use crate::contract::info::signature::SignatureKey;
+use crate::contract::info::signature::{Signature, spelling};
+use crate::contract::payload::args::fit_args;
 use crate::contract::payload::codec::CallCodec;
 use crate::contract::payload::sampled::SampledType;
 use crate::contract::payload::values::TypedPayload;
@@ -41,23 +41,19 @@ use crate::serve::dispatch::Dispatch;
 ///
 /// - The current types must be able to read the samples, and must still send each field that the
 ///   last release requires.
-/// - No field may disappear while one with a default appears in the same struct, because a renamed
-///   field would lose its value. If the two are unrelated, add `"old -> new"` to the list
-///   `intended` in the file.
+/// - No field may disappear while one with a default appears in the same struct, because nodes take
+///   that for a rename, and reject the message.
 /// - A field may take a name that the last release has as an alias. Aliases are not recorded in
-///   a file without `types`, nor inside `flatten`, `tag` or `untagged`: list such a rename under
-///   `intended`.
-/// - With `deny_dropped_fields`, no change may cause that option to reject a message.
+///   a file without `types`, nor inside `flatten`, `tag` or `untagged`: add `"old -> new"` to the list
+///   `intended` in the file.
 /// - A field that `skip_serializing_if` omits must keep its default. `None`, booleans, empty
 ///   values, unit variants and the integers from -1 to 1000 are distinguished.
-///
-/// `intended` affects only this check: running nodes still warn of the dropped field.
+/// - The fields of a tuple must keep their order.
 ///
 /// # Limits
 ///
 /// Value-dependent incompatibilities are not detected, such as a variant that old nodes do not
-/// know, or a number that is too large for them. Nor are two fields that swap their names, or a
-/// new field that only `deny_dropped_fields = "strict"` rejects.
+/// know, or a number that is too large for them. Nor are two fields that swap their names.
 ///
 /// serde does not reveal a field with `skip_serializing_if` in or beside `flatten`, so its changes
 /// are not detected either. The first run names the messages that use `flatten`.
@@ -128,13 +124,7 @@ pub fn assert_event_contract<E: Event>(path: impl AsRef<Path>) {
         file
     };
     let compare = |released: &ContractFile| match &released.event {
-        Some(samples) if released.service == name => {
-            let denies_dropped_fields = E::INFO.deny_dropped_fields;
-            event.compare(
-                samples,
-                FieldChangeRules { intended: &released.intended, denies_dropped_fields },
-            )
-        }
+        Some(samples) if released.service == name => event.compare(samples, &released.intended),
         _ => vec![format!("the name or the version has changed from `{}`", released.service)],
     };
     if let Err(reason) = check(&name, path.as_ref(), describe, compare) {
@@ -167,7 +157,7 @@ fn check(
     }
     report.push_str(
         "Give new fields a default (`#[serde(default)]`), keep the fields that the old \
-         release requires, and add a second method instead of changing a signature: see \
+         release requires, and add a second method instead of changing the arguments: see \
          \"Changing a contract\" in the guide. To accept these changes, delete the file and \
          run the test again.",
     );
@@ -176,8 +166,7 @@ fn check(
 
 /// A message that consists of one value.
 fn single_value(title: String, samples: Vec<Vec<u8>>, ty: SampledType) -> Message<'static> {
-    let round_trip = ty.round_trip;
-    let read = Box::new(move |bytes: &[u8]| round_trip(bytes).map(drop));
+    let read = Box::new(ty.read_message);
     Message { title, samples, types: vec![ty], is_positional: false, read }
 }
 
@@ -189,8 +178,7 @@ struct MethodMessages<'m> {
 }
 
 impl<'m> MethodMessages<'m> {
-    /// `key` is the signature key of the callers, which may omit trailing arguments.
-    fn new(info: &'m MethodInfo, values: &'m dyn TypedPayload, key: [u8; 8]) -> Self {
+    fn new(info: &'m MethodInfo, values: &'m dyn TypedPayload) -> Self {
         let title = |part| format!("the {part} of `{}`", info.method_name());
         let [arguments, reply] = values.sampled_types();
         let arguments = arguments.into_iter().zip(info.arguments());
@@ -200,7 +188,7 @@ impl<'m> MethodMessages<'m> {
             types: arguments.map(|(ty, name)| ty.within(name)).collect(),
             is_positional: true,
             read: Box::new(move |args| {
-                let args = complete_args(info, key, CallCodec::Cbor, Bytes::copy_from_slice(args))?;
+                let args = fit_args(info, Bytes::copy_from_slice(args));
                 values.empty().read_args(CallCodec::Cbor, &args)
             }),
         };
@@ -221,7 +209,7 @@ fn describe(service: &dyn Dispatch, gaps: &mut Gaps) -> ContractFile {
     let mut file = ContractFile::new(service.info().service_name(), service.info().is_global());
     for info in service.info().methods() {
         let Ok(values) = service.empty_values(info.position()) else { continue };
-        let messages = MethodMessages::new(info, &*values, info.key());
+        let messages = MethodMessages::new(info, &*values);
         file.methods.push(MethodFile {
             name: info.method_name().to_owned(),
             signature: info.signature().to_owned(),
@@ -260,25 +248,65 @@ fn compare(released: &ContractFile, service: &dyn Dispatch) -> Vec<String> {
             incompatibilities.push(format!("`{name}` was removed"));
             continue;
         };
-        if !keys(current).iter().any(|key| method.keys.contains(key)) {
-            let signature = current.signature();
-            let released = &method.signature;
-            incompatibilities.push(if signature == released {
-                format!("`{name}` has a different version (`#[api(version = ..)]`)")
-            } else {
-                format!("the signature of `{name}` changed from `{released}` to `{signature}`")
-            });
+        if let Some(reason) = signature_change(method, current) {
+            incompatibilities.push(reason);
             continue;
         }
-        let key = method.keys.first().and_then(|key| from_hex(key)?.try_into().ok());
-        let messages = MethodMessages::new(current, &*values, key.unwrap_or_default());
-        let denies_dropped_fields = current.denies_dropped_fields();
-        let rules = FieldChangeRules { intended: &released.intended, denies_dropped_fields };
-        incompatibilities.extend(messages.arguments.compare(&method.arguments, rules));
+        let messages = MethodMessages::new(current, &*values);
+        let intended = &released.intended;
+        incompatibilities.extend(messages.arguments.compare(&method.arguments, intended));
         if let Some((input, old)) = messages.input.as_ref().zip(method.input.as_ref()) {
-            incompatibilities.extend(input.compare(old, rules));
+            incompatibilities.extend(input.compare(old, intended));
         }
-        incompatibilities.extend(messages.reply.compare(&method.reply, rules));
+        incompatibilities.extend(messages.reply.compare(&method.reply, intended));
     }
     incompatibilities
+}
+
+/// Why the two releases route no calls to each other, if that is so.
+fn signature_change(released: &MethodFile, current: &MethodInfo) -> Option<String> {
+    let name = &released.name;
+    let Some(old) = released_signature(released) else {
+        return Some(format!("the file has an invalid key for `{name}`"));
+    };
+
+    let old_keys =
+        Vec::from_iter([old.key()].into_iter().chain(old.shorter_keys(released.keys.len() - 1)));
+    if old_keys.contains(&current.key()) || current.shorter_keys().any(|key| key == old.key()) {
+        return None;
+    }
+    Some(if Signature::from_key(current.key())?.version == old.version {
+        let (before, after) = (&released.signature, current.signature());
+        format!("the signature of `{name}` changed from `{before}` to `{after}`")
+    } else {
+        format!("`{name}` has a different version (`#[api(version = ..)]`)")
+    })
+}
+
+fn released_signature(method: &MethodFile) -> Option<Signature> {
+    const MAX_VERSION: u32 = 1000;
+
+    let key: [u8; 8] = from_hex(method.keys.first()?)?.try_into().ok()?;
+    Signature::from_key(key).or_else(|| {
+        // 0.1 has written the hash of the signature's text and its version.
+        let is_version = |version: &u32| spelling(&method.signature, *version).to_be_bytes() == key;
+        let (arguments, reply) = method.signature.split_once("->")?;
+        Some(Signature {
+            arguments: argument_count(arguments).checked_sub(method.input.is_some().into())?,
+            takes_stream: method.input.is_some(),
+            returns_stream: reply.contains("Stream<"),
+            version: (0..=MAX_VERSION).find(is_version)?,
+        })
+    })
+}
+
+/// Counts the types in a list such as `(u8,Map<K,V>)`.
+fn argument_count(list: &str) -> u8 {
+    let mut depth = 0;
+    let is_separator = |character: &char| {
+        depth += i32::from("(<[".contains(*character)) - i32::from(")>]".contains(*character));
+        *character == ',' && depth == 1
+    };
+    let separators = list.chars().filter(is_separator).count();
+    if list == "()" { 0 } else { separators.min(8) as u8 + 1 }
 }

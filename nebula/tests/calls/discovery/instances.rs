@@ -105,7 +105,7 @@ async fn instance_has_the_same_metadata_on_all_nodes() {
     assert!(there.started <= SystemTime::now() && there.started + SECOND >= before);
     let methods: Vec<_> = there.methods.iter().map(|method| method.name.as_str()).collect();
     assert_eq!(methods, ["find", "put", "slow", "alone", "count", "fail", "whoami"]);
-    assert!(there.method("find").unwrap().key != there.method("put").unwrap().key);
+    assert_eq!(there.method("find").unwrap().key.to_string(), "7367000100000001");
 
     let here = service.info();
     let status = here.status.clone().unwrap();

@@ -236,7 +236,7 @@ trait Known {
 
 #[service(global, name = "Ledger")]
 trait Served {
-    #[api]
+    #[api(version = 2)]
     async fn book(&self, amount: u32) -> u64;
 }
 

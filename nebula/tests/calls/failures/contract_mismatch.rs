@@ -35,22 +35,22 @@ mod ours {
     }
 }
 
-/// Has a different argument, a different version, and one method fewer.
+/// Has another argument, a different version, and one method fewer.
 mod theirs {
     use super::*;
 
     #[service(global, name = "Till")]
     pub trait Till {
         #[api(idempotent)]
-        async fn total(&self, day: String) -> u64;
+        async fn total(&self, day: u32, till: String) -> u64;
         #[api(idempotent, version = 2)]
         async fn count(&self) -> u32;
     }
 
     pub(super) struct Drawer;
     impl Till for Drawer {
-        async fn total(&self, day: String) -> u64 {
-            panic!("ran for {day}")
+        async fn total(&self, day: u32, till: String) -> u64 {
+            panic!("ran for {day} on {till}")
         }
         async fn count(&self) -> u32 {
             panic!("ran")
@@ -87,7 +87,7 @@ async fn call_to_another_signature_or_version_fails_as_incompatible_with_both_ke
     // The opposite direction reports a mismatch with the same signature keys.
     let mine = site.node("mine").serve(ours::Drawer).start().await.unwrap();
     met(&[&other, &client, &mine]).await;
-    assert_eq!(keys(theirs.total("x".into()).to(mine.id()).await), (their_total, our_total));
+    assert_eq!(keys(theirs.total(1, "x".into()).to(mine.id()).await), (their_total, our_total));
     // A method that only one side has is reported as missing, not as incompatible.
     let error = ours.added().to(other.id()).await.unwrap_err();
     assert_matches!(error, CallError::NoProvider(_));
@@ -123,15 +123,15 @@ async fn error_names_what_differs_in_a_signature() {
     // The second round uses the cached explanations.
     for _ in 0..2 {
         for (error, expected) in [
-            (ours.total(1).cast().await.err(), "argument `day` is `u32` here and `String` there;"),
-            (ours.total(1).await.err(), "argument `day` is `u32` here and `String` there;"),
-            (ours.count().await.err(), "`#[api(version = ..)]` differs;"),
+            (ours.total(1).cast().await.err(), "argument `till` exists only there;"),
+            (ours.total(1).await.err(), "argument `till` exists only there;"),
+            (ours.count().await.err(), "`#[api(version = ..)]` is 1 here and 2 there;"),
             (
                 reshaped.total(1).await.err(),
-                "there, the return type is `u32` here and `u64` there;",
+                "`shop` exists only here, argument `day` exists only there",
             ),
-            (reshaped.count(1).await.err(), ": argument `shop` exists only here;"),
-            (reshaped::BareClient::new(&client).total().await.err(), "`day` exists only there;"),
+            (reshaped.count(1).await.err(), "2 there, argument `shop` exists only here;"),
+            (reshaped::BareClient::new(&client).total().await.err(), "`day` exists only there,"),
         ] {
             let error = error.unwrap().to_string();
             assert!(error.contains(expected), "{error}");

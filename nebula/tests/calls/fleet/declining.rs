@@ -183,3 +183,15 @@ fn declining_ejects_no_node() {
         assert!(workers[0].answered.load(SeqCst) > 100);
     });
 }
+
+#[test]
+fn cast_that_all_nodes_decline_fails_and_frees_its_credit() {
+    run(1, async |mut cluster| {
+        let (nodes, _) = start(&mut cluster).await;
+        for _ in 0..500 {
+            InferClient::new(&nodes[3]).ask("a".into()).cast().await.unwrap();
+        }
+        sleep(ms(5000)).await;
+        assert_eq!(nodes[3].cast_counts().failed, 500);
+    });
+}

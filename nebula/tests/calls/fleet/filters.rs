@@ -137,3 +137,37 @@ fn node_that_cannot_be_judged_is_missing() {
         assert_eq!(replies.missing(), names([3]));
     });
 }
+
+#[test]
+fn pick_follows_the_targets_of_its_call_and_overrides_those_of_its_client() {
+    run(1, async |mut cluster| {
+        let fleet = Fleet::start(&mut cluster, &[1, 2, 3]).await;
+        let last = |nodes: nebula::nodes::Nodes| nodes.iter().next_back();
+        let pinned = fleet.admin.with(|options| options.to("app-000"));
+        assert_eq!(pinned.value().pick(last).await, Ok(3));
+
+        let call = || fleet.admin.value().among(names([0, 1]));
+        assert_eq!(call().pick(last).await, Ok(2));
+        assert_eq!(call().pick(last).failover_if(|_| true).await, Ok(1));
+    });
+}
+
+#[test]
+fn rolling_call_does_not_replace_a_target_by_an_excluded_namesake() {
+    run(1, async |mut cluster| {
+        let fleet = Fleet::start(&mut cluster, &[1]).await;
+        let apps = [2, 3].map(|value| App::new(value, &fleet.in_flight));
+        let target = cluster.node("twin").serve(apps[0].clone()).start().await;
+        cluster.node("twin").serve(apps[1].clone()).start().await;
+        let _held = [&fleet.nodes[0], &target].map(|node| node.label("model", "x").unwrap());
+        cluster.settle().await;
+
+        let rolling = fleet.admin.value().on(label("model", "x")).all().rolling(1);
+        let crash = async {
+            sleep(ms(5)).await;
+            cluster.kill(&target);
+        };
+        tokio::join!(rolling, crash).0.unwrap_err();
+        assert_eq!(apps[1].calls.load(std::sync::atomic::Ordering::SeqCst), 0);
+    });
+}

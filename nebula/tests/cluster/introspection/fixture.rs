@@ -43,11 +43,11 @@ impl Shop for Counter {
 pub(crate) mod other {
     use nebula::prelude::*;
 
-    /// `any` returns a wider integer.
+    /// `any` has another version.
     #[service(global)]
     pub(crate) trait Shop {
         /// Has no selector.
-        #[api]
+        #[api(version = 2)]
         async fn any(&self) -> u16;
     }
 

@@ -84,5 +84,5 @@ fn service_info_contains_the_options_of_the_attributes() {
 
     assert_eq!((old.method_name(), old.extensions()), ("modern", Some(0)));
     assert_eq!(old.stragglers(), Some(Stragglers::Finish));
-    assert_eq!(old.key(), nebula::__private::signature_key("()->u8", 2));
+    assert_eq!(old.key(), nebula::__private::MethodInfo::new("", "", "").version(2).key());
 }

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use stored::shop::{Office, User, carts};
 use stored::{Log, Samples, read, shop_releases};
 
-use crate::fixture::{Device, Disk, Shelf, ledgers, lone_node};
+use crate::fixture::{Device, Disk, Shelf, ledgers};
 
 #[test]
 fn contracts_of_the_shop_match() {
@@ -209,14 +209,14 @@ fn field_may_keep_its_name_or_take_a_recorded_alias() {
 }
 
 #[test]
-fn only_the_intended_field_may_replace_another() {
+fn no_field_may_replace_another_even_if_the_file_intends_it() {
     let intended = check_customer! { #[serde(alias = "discount")] rebate: Option<u32>, mobile: Option<String> };
     let renamed = check_customer! { #[serde(alias = "discount")] rebate: Option<u32>, telefax: Option<String> };
-    assert_eq!([intended, renamed], [[true; 2], [false; 2]]);
+    assert_eq!([intended, renamed], [[false; 2]; 2]);
 }
 
-#[tokio::test]
-async fn signature_keys_are_unchanged() {
+#[test]
+fn signatures_have_the_spellings_of_stored_calls() {
     #[service(global)]
     trait Forms {
         #[api]
@@ -243,12 +243,24 @@ async fn signature_keys_are_unchanged() {
     struct Defaults;
     impl Forms for Defaults {}
 
-    let node = lone_node("forms").serve(Defaults).start().await.unwrap();
-    let methods = node.cluster().instances("Forms").remove(0).methods;
-    node.shutdown().await.unwrap();
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("forms.toml");
+    std::panic::catch_unwind(|| nebula::testing::assert_contract(Defaults, &path)).unwrap_err();
+    let file = std::fs::read_to_string(path).unwrap();
+    let values =
+        |key| file.lines().filter_map(move |line| line.strip_prefix(key)?.strip_suffix('"'));
 
-    let mut lines =
-        Vec::from_iter(methods.iter().map(|method| format!("{} {}", method.name, method.key)));
+    // FNV-1a of the text and of the version.
+    let spelling = |text: &str| {
+        let bytes = text.bytes().chain(1_u32.to_le_bytes());
+        bytes.fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
+            (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3)
+        })
+    };
+    let methods = values("name = \"").zip(values("signature = \""));
+    let mut lines = Vec::from_iter(
+        methods.map(|(name, text)| format!("{name} {:016x}", spelling(text).swap_bytes())),
+    );
     lines.sort();
     assert_eq!(lines.join("\n"), read("0.1.1", "signature-keys"));
 }

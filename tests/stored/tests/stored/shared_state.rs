@@ -20,11 +20,11 @@ async fn objects_keep_their_values_and_accept_changes() {
         let files = Samples::copy(&release);
         let node = start(&files, dir).await;
         assert_eq!(node.shared(HITS).get(), 41);
-        assert_eq!(node.shared(BANNER).get().as_deref(), Some("closed on Monday"));
-        let mut banned = node.shared(BANNED).values();
+        assert_eq!(node.shared(BANNER).get().unwrap().as_deref(), Some("closed on Monday"));
+        let mut banned = node.shared(BANNED).values().unwrap();
         banned.sort();
         assert_eq!(banned, ["eve", "mallory"]);
-        assert_eq!(node.shared(USERS).entries(), [(1, ada())]);
+        assert_eq!(node.shared(USERS).entries().unwrap(), [(1, ada())]);
 
         node.shared(HITS).add(1).unwrap();
         node.shutdown().await.unwrap();
@@ -42,8 +42,11 @@ async fn file_of_format_1_opens_whole() {
     files.duplicate("shared-1.redb", "shared.redb");
     let node = start(&files, "").await;
     assert_eq!(node.shared(HITS).get(), 42);
-    assert_eq!(node.shared(BANNER).get().as_deref(), Some("run 1"));
-    assert_eq!(node.shared(BANNED).values(), ["user 0", "user 1"]);
-    assert_eq!(node.shared(FLAGS).entries(), [("both".to_owned(), 1), ("only 1".to_owned(), 1)]);
+    assert_eq!(node.shared(BANNER).get().unwrap().as_deref(), Some("run 1"));
+    assert_eq!(node.shared(BANNED).values().unwrap(), ["user 0", "user 1"]);
+    assert_eq!(
+        node.shared(FLAGS).entries().unwrap(),
+        [("both".to_owned(), 1), ("only 1".to_owned(), 1)]
+    );
     node.shutdown().await.unwrap();
 }

@@ -276,6 +276,12 @@ fn select(node: &Node, nodes: &cli::NodeSelection) -> Result<Vec<NodeInfo>, Comm
     let Some(selector) = &nodes.on else {
         return Ok(vec![find(node, nodes.node.as_deref().unwrap_or_default())?]);
     };
+    if selector.without_labels() != *selector
+        && let Some(name) = crate::connect::without_labels(node)
+    {
+        return Err(not_run(format!("the labels of {name} have not arrived; try again")));
+    }
+
     let mut matching = remote_nodes(node);
     matching.retain(|peer| peer.matches(selector));
     if matching.is_empty() {

@@ -16,8 +16,6 @@ pub(crate) const ONGOING_SECONDS: u64 = 5;
 const UNRESPONSIVE_SECONDS: u64 = 1;
 /// Seconds for which a warning is still shown after it is over.
 const RETENTION_SECONDS: u64 = 300;
-/// Possible data loss is shown for as long as nodes retain the incident.
-const DATA_LOSS_SECONDS: u64 = 24 * 3600;
 
 /// Through a relay, a duplicate node key is detected once a minute.
 pub(crate) const DUPLICATE_KEY_SECONDS: u64 = 70;
@@ -233,12 +231,6 @@ pub(crate) fn rule(kind: IncidentKind) -> Option<WarningRule> {
             FindingId::PolicyWouldDeny,
             "if the action is legitimate, add a rule before you set `mode = \"deny\"`",
         ),
-        IncidentKind::DroppedField => warning(
-            FindingId::DroppedField,
-            "if the field was renamed, roll back or add `#[serde(alias)]`; see \"Changing a \
-             contract\" in the manual",
-        )
-        .shown_for(DATA_LOSS_SECONDS),
         // The leaf tries the other hubs. `check_hubs` reports a problem if all are full.
         IncidentKind::HubFull => warning(FindingId::HubFull, CAPACITY_REMEDY),
         IncidentKind::HistoryNotReplicated => warning(

@@ -38,12 +38,8 @@ const MIN_BLOCKED_MS: u64 = 1000;
 const EMFILE: &str = "(os error 24)";
 
 pub(crate) fn check_warnings(snapshot: &ClusterSnapshot) -> Vec<Finding> {
-    // Messages that were rejected to prevent a loss of data go last, so that the real losses remain
-    // if a long list is truncated.
-    let mut incidents = Vec::from_iter(&snapshot.incidents);
-    incidents.sort_by_key(|incident| incident.is_prevented_loss());
     let mut findings: Vec<_> =
-        incidents.into_iter().filter_map(|incident| classify(incident, snapshot)).collect();
+        snapshot.incidents.iter().filter_map(|incident| classify(incident, snapshot)).collect();
     if findings.iter().all(|finding| finding.check != "cookies") {
         findings.push(passed("cookies", "no node was rejected recently"));
     }

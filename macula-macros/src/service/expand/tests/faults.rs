@@ -53,7 +53,7 @@ fn each_broken_rule_gives_one_error_with_advice() {
         ("async fn f(&self, (a, b): (u8, u8))", "in the implementation"),
         ("async fn f(&self, _: u8)", "must have a name"),
         ("async fn f(&self, a @ _: u8)", "patterns are not allowed"),
-        ("async fn f(&self, #[cfg(x)] a: u8)", "put `#[cfg]` on the method"),
+        ("async fn f(#[cfg(x)] &self, a: u8)", "put `#[cfg]` on the method"),
         ("async fn f<T>(&self, a: &mut T) where T: Send", "replace `T` with a concrete type"),
         ("async fn f<const N: usize>(&self)", "replace `N` with a constant"),
         ("async unsafe fn f(&self)", "cannot be `unsafe`"),

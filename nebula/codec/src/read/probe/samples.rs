@@ -52,7 +52,10 @@ static STRINGS: LazyLock<Vec<Vec<u8>>> = LazyLock::new(|| {
         "Mon",
         "January",
     ];
-    strings.map(|text| with_length_prefix(text.as_bytes())).into()
+    // The lengths of an object id, of MD5, of SHA-1 and of SHA-2, in hexadecimal.
+    let digests = [24, 32, 40, 56, 64, 96].map(|length| "0".repeat(length));
+    let all = strings.into_iter().chain(digests.iter().map(String::as_str));
+    all.map(|text| with_length_prefix(text.as_bytes())).collect()
 });
 
 static BYTES: LazyLock<Vec<Vec<u8>>> = LazyLock::new(|| {

@@ -90,10 +90,9 @@ impl RequestTerms {
         call: &OutgoingCall,
         args: &mut Arguments<'_>,
     ) -> Result<(Request, Vec<Bytes>), String> {
-        let missing = call.missing_args(self.key);
         let encode = || match call.cast {
             Some(CastStep::Ask) => Ok((self.encoding, VectoredBody::default())),
-            _ => self.encoding.encode(args, missing),
+            _ => self.encoding.encode(args),
         };
         let (encoding, body) = with_size_limit(local_node.mesh.limits().max_body, encode)?;
         self.encoding = encoding;
@@ -101,8 +100,15 @@ impl RequestTerms {
         let key = encoding.key(self.key);
         let mut request = Request::new(call.method.wire_id(), key, body.first, self.time_budget);
         request.headers = encoding.add_fields(&call.headers);
-        if matches!(encoding, NegotiatedEncoding::Samples(_)) {
-            request.headers.take_field::<CastTerms>();
+        match encoding {
+            NegotiatedEncoding::Samples(_) => {
+                request.headers.take_field::<CastTerms>();
+            }
+            NegotiatedEncoding::FieldNames(None) if let Some(method) = call.method.info() => {
+                let types = call.types_key.key().map_or(method.spelling(), u64::from_be_bytes);
+                request.headers.set_field(&crate::contract::fields::Spelling(types));
+            }
+            _ => {}
         }
         if let Some(options) = &call.streams {
             if let Some(limit) = options.declared_limit {

@@ -20,7 +20,6 @@ use crate::call::streams::source::{OpenedItems, OpenedStream, StreamOrigin};
 use crate::cluster::logic::snapshot::path_to;
 use crate::contract::fields::{Encoding, LoadReport, MethodError, RunTime};
 use crate::contract::payload::codec::CallCodec;
-use crate::contract::payload::dropped_fields::DroppedFieldLog;
 use crate::contract::payload::types::NO_KEY;
 use crate::contract::payload::values::CallPayload;
 use crate::serve::failure::Failure;
@@ -56,7 +55,7 @@ impl RemoteAttempt {
             }
             Ok(body) => {
                 self.take_reports(&mut headers, call);
-                match self.read_reply(&body, &mut headers, local_node, call, payload) {
+                match self.read_reply(&body, &mut headers, call, payload) {
                     Ok(()) => {
                         let is_error = payload.is_error();
                         let at = self.response.replied().unwrap_or_else(Instant::now);
@@ -182,7 +181,6 @@ impl RemoteAttempt {
         &self,
         body: &Bytes,
         headers: &mut Headers,
-        local_node: &CallingNode,
         call: &OutgoingCall,
         payload: &mut dyn CallPayload,
     ) -> Result<(), String> {
@@ -198,10 +196,7 @@ impl RemoteAttempt {
         headers.take_field::<Encoding>();
         headers.take_field::<MethodError>();
 
-        let log = Some(&local_node.dropped_fields);
-        DroppedFieldLog::check_call(log, call.method.info(), codec, || {
-            codec.read_reply(body, payload)
-        })
+        codec.read_reply(body, payload)
     }
 
     /// Takes a *plain* reply and the time of its arrival: a success in the positional encoding,

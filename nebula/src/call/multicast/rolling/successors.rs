@@ -41,13 +41,16 @@ impl Successors {
         let targets = &prepared.call.targets;
         let has_names = (targets.roster.is_some() || targets.replicas.is_some())
             && !prepared.shared_call()?.via.is_exclusive();
-        Some(Self {
-            local_node: prepared.call.local_node.clone().filter(|_| has_names)?,
-            call: prepared.shared_call()?.clone(),
-            eligible: Vec::new(),
-            view: Weak::new(),
-            assigned: targets.nodes.iter().map(|node| node.id).collect(),
-        })
+        let local_node = prepared.call.local_node.clone().filter(|_| has_names)?;
+        let call = prepared.shared_call()?.clone();
+
+        let mut assigned = BTreeSet::from_iter(targets.nodes.iter().map(|node| node.id));
+        if call.is_narrowed() {
+            // Nor does a node that the labels or the filter have excluded succeed its namesake.
+            let query = ProviderQuery { local_node: &local_node, call: &call };
+            assigned.extend(query.providers(&local_node.mesh.view()).iter().map(|node| node.id));
+        }
+        Some(Self { local_node, call, eligible: Vec::new(), view: Weak::new(), assigned })
     }
 
     /// Returns the node that has replaced `target`, or else `target`. If neither is eligible, waits

@@ -252,6 +252,7 @@ impl CallDriver {
     }
 
     /// A cast that was only turned away is retried without limit, and one that has timed out never.
+    /// A declined cast does not wait, because it would hold a credit that other arguments can use.
     #[cold]
     pub(super) fn apply_cast_rules(&self, failed: &mut FailedAttempt) {
         use Outcome::{Draining, HandlerDeclined, NotServed, Overloaded, TimedOut, Unreachable};
@@ -260,12 +261,16 @@ impl CallDriver {
         match (failed.attempt.executed, &failed.attempt.outcome, &mut failed.retry) {
             (
                 Executed::No,
-                Draining | HandlerDeclined(_) | NotServed | Overloaded | TimedOut | Unreachable(_),
+                Draining | NotServed | Overloaded | TimedOut | Unreachable(_),
                 Some(retry),
             ) => {
                 retry.executed = rpc::Executed::No;
                 retry.may_retry_node = true;
                 retry.overload_delay.get_or_insert_default();
+            }
+            (_, HandlerDeclined(_), Some(retry)) => {
+                retry.waits_until_accepted = false;
+                retry.may_retry_node = false;
             }
             (_, TimedOut, retry) => *retry = None,
             _ => {}

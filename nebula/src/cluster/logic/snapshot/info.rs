@@ -40,6 +40,8 @@ pub struct NodeFacts {
     pub tags: BTreeSet<String>,
     /// The labels of the node; empty until they have arrived.
     pub labels: Labels,
+    /// Whether the node has labels that have not arrived.
+    pub(crate) awaits_labels: bool,
     /// Whether membership considers the node live and reachable. Includes draining nodes.
     pub connected: bool,
     /// Whether the node is shutting down: it finishes its calls and rejects new ones.
@@ -74,6 +76,7 @@ impl NodeFacts {
             name: name.into(),
             tags: BTreeSet::new(),
             labels: Labels::default(),
+            awaits_labels: false,
             connected: true,
             draining: false,
             is_self: false,
@@ -129,7 +132,11 @@ impl NodeInfo {
         self.0.tags.contains(tag)
     }
 
-    /// The node's [labels](crate::Node::label).
+    pub(crate) fn awaits_labels(&self) -> bool {
+        self.0.awaits_labels
+    }
+
+    /// The node's [labels](crate::Node::label); empty until they have arrived.
     pub fn labels(&self) -> &Labels {
         &self.0.labels
     }

@@ -1,5 +1,4 @@
-use nebula_codec::wire::{decode_result, encode_json, encode_result};
-use nebula_util::fnv::signature_key;
+use nebula_codec::wire::{decode_result, encode, encode_json, encode_result};
 use proptest::prelude::*;
 
 use super::*;
@@ -10,50 +9,38 @@ const METHOD: MethodInfo = MethodInfo::new("Users", "find", "(u64,Option<String>
     .called_with(&["id", "filter", "limit"])
     .shorter(&["(u64,Option<String>)->u8", "(u64)->u8"]);
 
-fn read<A: Args>(key: &str, args: A, names: &[&str]) -> Result<OwnArgs, String> {
+fn read<A: Args>(args: A, names: &[&str]) -> Result<OwnArgs, String> {
     let mut out = Vec::new();
     args.encode(Format::Cbor, names, &mut out).unwrap();
-    let body = complete_args(&METHOD, signature_key(key, 1), CallCodec::Cbor, out.into());
-    let args = body.and_then(|body| Args::decode(&body, Format::Cbor, METHOD.arguments()));
+    let args = Args::decode(&fit_args(&METHOD, out.into()), Format::Cbor, METHOD.arguments());
     args.map_err(|error| error.to_string())
 }
 
 #[test]
 fn trailing_arguments_are_none_when_the_caller_has_a_shorter_signature() {
-    assert_eq!(read("(u64)->u8", (7_u64,), &["id"]), Ok((7, None, None)));
-    assert_eq!(read("(u64)->u8", (7_u64,), &["number"]), Ok((7, None, None)));
+    assert_eq!(read((7_u64,), &["id"]), Ok((7, None, None)));
+    assert_eq!(read((7_u64,), &["number"]), Ok((7, None, None)));
     let two = (7_u64, Some("a".to_owned()));
-    let read = read("(u64,Option<String>)->u8", two, &["id", "filter"]);
-    assert_eq!(read, Ok((7, Some("a".to_owned()), None)));
+    assert_eq!(read(two, &["id", "filter"]), Ok((7, Some("a".to_owned()), None)));
+    assert_eq!(read((), &[]).unwrap_err(), "expected 3 arguments, got 0");
 }
 
 #[test]
 fn unknown_argument_is_rejected_with_its_truncated_name_in_the_error() {
     let order = "\u{7}".repeat(1000);
-    let args = (7_u64, Some("up".to_owned()));
-    let refused = read("(u64)->u8", args, &["id", &order]).unwrap_err();
+    let args = (7_u64, None::<String>, None::<u8>, Some(true));
+    let refused = read(args, &["id", "filter", "limit", &order]).unwrap_err();
     assert!(refused.contains("unknown argument `\\u{7}"), "{refused}");
     assert!(refused.len() < 500, "{}", refused.len());
 }
 
 #[test]
-fn trailing_arguments_are_left_out_only_when_they_are_none() {
-    let written = |args: OwnArgs| {
-        let mut out = Vec::new();
-        args.encode(Format::Cbor, METHOD.arguments(), &mut out).unwrap();
-        Bytes::from(out)
-    };
-    let shorter = |missing, args| {
-        let args = omit_trailing_args(missing, &written(args))?;
-        Some(<(u64,)>::decode(&args, Format::Cbor, &["id"]).map_err(|error| error.to_string()))
-    };
-    assert_eq!(shorter(2, (7, None, None)), Some(Ok((7,))));
-    assert_eq!(shorter(2, (7, Some(String::new()), None)), None);
-    assert_eq!(shorter(2, (7, None, Some(0))), None);
-    assert_eq!(shorter(1, (7, None, Some(0))), None);
-    let one = shorter(1, (7, Some("x".to_owned()), None)).unwrap().unwrap_err();
-    assert!(one.contains("unknown argument `filter`"), "{one}");
-    assert_eq!(omit_trailing_args(4, &written((7, None, None))), None);
+fn surplus_arguments_are_ignored_only_if_they_are_trailing_and_none() {
+    let args = (7_u64, None::<String>, None::<u8>, None::<u8>);
+    assert_eq!(read(args.clone(), &["id", "filter", "limit", "page"]), Ok((7, None, None)));
+
+    let error = read(args, &["tenant", "id", "filter", "limit"]).unwrap_err();
+    assert_eq!(error, "unknown argument `tenant`");
 }
 
 proptest! {

@@ -2,4 +2,5 @@
 
 pub(crate) mod named_args;
 pub(crate) mod schemas;
+mod unknown_fields;
 mod whole_numbers;

@@ -9,10 +9,12 @@
 
 use std::fmt;
 
+use nebula_codec::wire::Wire;
 use nebula_util::text::Safe;
-use serde::de::{DeserializeOwned, Deserializer as _, MapAccess, Visitor};
+use serde::de::{Deserializer as _, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
+use super::unknown_fields;
 use super::whole_numbers::as_integers;
 use crate::contract::payload::args::wrong_count;
 
@@ -47,16 +49,33 @@ impl<'j> JsonArgs<'j> {
         }
     }
 
-    pub(crate) fn next<T: DeserializeOwned>(&mut self) -> Result<T, String> {
+    pub(crate) fn next<T: Wire>(&mut self) -> Result<T, String> {
         let json = self.json().map_or("null", RawValue::get);
-        let value = serde_json::from_str(json).or_else(|error| match as_integers(json) {
-            Some(json) => {
-                serde_json::from_str(&json).map_err(|error| self.error_message(&json, &error))
+        let value = match serde_json::from_str(json) {
+            Ok(value) => self.checked(value, json),
+            Err(error) => {
+                let json = as_integers(json).ok_or_else(|| self.error_message(json, &error))?;
+                let value = serde_json::from_str(&json)
+                    .map_err(|error| self.error_message(&json, &error))?;
+                self.checked(value, &json)
             }
-            None => Err(self.error_message(json, &error)),
-        });
+        };
         self.next_index += 1;
         value
+    }
+
+    fn checked<T: Wire>(&self, value: T, json: &str) -> Result<T, String> {
+        match unknown_fields::find(&value, json) {
+            Some(unknown) => {
+                Err(format!("argument `{}{}`: {unknown}", self.name(), Safe(&unknown.path)))
+            }
+            None => Ok(value),
+        }
+    }
+
+    fn name(&self) -> String {
+        let name = self.names.get(self.next_index).filter(|name| !name.is_empty());
+        name.map_or_else(|| (self.next_index + 1).to_string(), |name| (*name).to_owned())
     }
 
     fn json(&self) -> Option<&'j RawValue> {
@@ -65,9 +84,7 @@ impl<'j> JsonArgs<'j> {
 
     #[cold]
     fn error_message(&self, json: &str, error: &serde_json::Error) -> String {
-        let name = self.names.get(self.next_index).filter(|name| !name.is_empty());
-        let name =
-            name.map_or_else(|| (self.next_index + 1).to_string(), |name| (*name).to_owned());
+        let name = self.name();
         match self.json().map(|_| locate(json, error)) {
             Some((path, reason)) => format!("argument `{name}{}`: {reason}", Safe(&path)),
             None => format!("missing argument `{name}`"),
@@ -82,7 +99,7 @@ fn in_declaration_order<'j>(
 ) -> Result<Vec<Option<&'j RawValue>>, String> {
     let mut reader = serde_json::Deserializer::from_slice(json);
     let given =
-        reader.deserialize_map(NamedArgsVisitor).and_then(|given| reader.end().map(|()| given));
+        reader.deserialize_map(EntriesVisitor).and_then(|given| reader.end().map(|()| given));
     let mut given = given.map_err(|error| error.to_string())?;
     let take = |name: &&str| {
         let at = given.iter().position(|(key, _)| key == name)?;
@@ -101,9 +118,9 @@ fn in_declaration_order<'j>(
 }
 
 /// Collects the entries of a JSON object, in order. Names may be duplicated.
-struct NamedArgsVisitor;
+pub(super) struct EntriesVisitor;
 
-impl<'j> Visitor<'j> for NamedArgsVisitor {
+impl<'j> Visitor<'j> for EntriesVisitor {
     type Value = Vec<(String, &'j RawValue)>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -116,7 +133,7 @@ impl<'j> Visitor<'j> for NamedArgsVisitor {
 }
 
 /// Maximum length of a path in bytes, which leaves space for the reason after it.
-const MAX_PATH_BYTES: usize = 200;
+pub(super) const MAX_PATH_BYTES: usize = 200;
 
 /// A JSON array or object that is not yet closed at the current position.
 enum OpenContainer<'j> {

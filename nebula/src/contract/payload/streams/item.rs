@@ -8,7 +8,6 @@
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
 use std::any::Any;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use macula::rpc::ItemBuffer;
@@ -17,9 +16,7 @@ use nebula_codec::size_limit::with_size_limit;
 use nebula_codec::wire::{Malformed, Unencodable, put_byte_string_head};
 use nebula_util::panics::catch_panic;
 
-use crate::contract::info::MethodInfo;
 use crate::contract::payload::codec::CallCodec;
-use crate::contract::payload::dropped_fields::DroppedFieldLog;
 use crate::contract::payload::shape::ShapeOf;
 
 pub(super) const CALL_ENCODING: u8 = 0;
@@ -113,19 +110,11 @@ pub(crate) fn read_item<S: ShapeOf<R>, R>(item: &Bytes, codec: CallCodec) -> Res
 #[derive(Debug)]
 pub struct ItemDecoder {
     pub(crate) codec: CallCodec,
-    pub(crate) method: &'static MethodInfo,
-    pub(crate) dropped_fields: Option<Arc<DroppedFieldLog>>,
 }
 
 impl ItemDecoder {
     pub(super) fn read<S: ShapeOf<R>, R>(&self, item: &Bytes) -> Result<R, String> {
-        let read = || read_item::<S, R>(item, self.codec);
-        DroppedFieldLog::check_call(
-            self.dropped_fields.as_ref(),
-            Some(self.method),
-            self.codec,
-            read,
-        )
+        read_item::<S, R>(item, self.codec)
     }
 }
 

@@ -313,7 +313,7 @@ impl ExchangeProtocol for ReplicatedState {
     }
 
     fn values(&self, id: &Arc<ObjectId>, keys: &KeyEncodings, key: &Encoded) -> Vec<Encoded> {
-        self.replica.store.get_winner(id, keys.decodable(key)).into_iter().cloned().collect()
+        self.replica.store.get_winner(id, keys.equivalents(key)).into_iter().cloned().collect()
     }
 
     fn first_value(&self, id: &Arc<ObjectId>, key: &Encoded) -> Option<Encoded> {

@@ -39,14 +39,27 @@ async fn json_in_a_string_is_parsed_only_where_no_string_fits() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn misspelled_field_fails_the_call_before_it_runs() {
+async fn unknown_field_fails_the_call_before_it_runs() {
     let api = Api::start().await;
     for (method, sent, said) in [
-        ("ticket", json!({ "title": "", "due_on": "2030-05-17" }), "`value.due_on`; use `dueOn`"),
-        ("ticket", json!({ "title": "", "onwer": null }), "`value.onwer`; use `owner`"),
-        ("ticket", json!(r#"{"title": "", "Labels": []}"#), "`value.Labels`; use `labels`"),
-        ("figure", json!({ "kind": "Circle", "radus": 1 }), "use `radius`"),
-        ("tree", json!({ "name": "", "children": [{ "Name": "" }] }), "`value.children[0].Name`"),
+        (
+            "ticket",
+            json!({ "title": "", "due_on": "2030-05-17" }),
+            "`due_on`; did you mean `dueOn`?",
+        ),
+        ("ticket", json!({ "title": "", "onwer": null }), "`onwer`; did you mean `owner`?"),
+        ("ticket", json!(r#"{"title": "", "Labels": []}"#), "did you mean `labels`?"),
+        ("figure", json!({ "kind": "Circle", "radius": 1, "radus": 1 }), "did you mean `radius`?"),
+        (
+            "ticket",
+            json!({ "title": "", "deadline": 1 }),
+            "unknown field `deadline`; the fields are",
+        ),
+        (
+            "tree",
+            json!({ "name": "", "children": [{ "name": "", "children": [], "Name": "" }] }),
+            "`value.children[0]`: unknown field `Name`",
+        ),
     ] {
         let result = api.call(method, sent).await;
         assert!(text(&result, 0).starts_with(r#"{"executed":"no""#), "{result}");
@@ -61,29 +74,23 @@ async fn misspelled_field_fails_the_call_before_it_runs() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn other_unknown_fields_are_reported_beside_the_result() {
+async fn aliases_and_keys_of_maps_are_no_unknown_fields() {
     let api = Api::start().await;
-    let result = api.call("ticket", json!({ "title": "", "deadline": 1 })).await;
-    assert!(
-        result["isError"] == false && text(&result, 1).contains("`value.deadline`"),
-        "{result}"
-    );
     for (method, sent) in [
         ("ticket", json!({ "title": "", "label": ["an alias"] })),
         ("flat", json!({ "id": 1, "active": true, "Active": "a key of the map" })),
         ("anything", json!({ "a": 1 })),
     ] {
         let result = api.call(method, sent).await;
-        assert_eq!((&result["isError"], text(&result, 1)), (&json!(false), ""), "{result}");
+        assert_eq!(result["isError"], false, "{result}");
     }
     let many = (0..20_000).map(|at| (format!("{at}{}", "ä".repeat(9)), json!(1)));
     let result = api.call("ticket", many.chain([("title".into(), json!(""))]).collect()).await;
-    assert!((1..1000).contains(&text(&result, 1).len()), "{result}");
+    assert!(result["isError"] == true && text(&result, 0).len() < 1000, "{result}");
 }
 
 #[tokio::test(start_paused = true)]
 async fn arguments_are_passed_verbatim_on_request() {
     let api = Api::with(|gateway| gateway.check_tool_arguments(false)).await;
     assert_eq!(api.call("id", json!("7")).await["isError"], true);
-    assert_eq!(api.call("ticket", json!({ "title": "", "due_on": 1 })).await["isError"], false);
 }

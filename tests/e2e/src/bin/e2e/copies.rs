@@ -42,7 +42,7 @@ pub async fn start(args: &[String]) -> Result<(), Box<dyn Error>> {
     let (entries, added) = (node.shared(ENTRIES), node.shared(ADDED));
     entries.synced().await?;
     let mut loaded = BTreeMap::<String, u64>::new();
-    for ((writer, _), ()) in entries.entries() {
+    for ((writer, _), ()) in entries.entries().unwrap() {
         *loaded.entry(writer).or_default() += 1;
     }
     for (writer, count) in &loaded {

@@ -72,7 +72,7 @@ pub async fn start(args: &[String]) -> Result<(), Box<dyn Error>> {
         let SharedError::NotSynced(_) = error else { return Err(error.into()) };
     }
     let mut counts = BTreeMap::new();
-    for (user, _) in online.entries() {
+    for (user, _) in online.entries().unwrap() {
         *counts.entry(user.process).or_default() += 1;
     }
     log.write("synced", &counts);
@@ -84,13 +84,16 @@ pub async fn start(args: &[String]) -> Result<(), Box<dyn Error>> {
 }
 
 /// Writes how many users of each process this node sees, whenever that changes.
-async fn write_changes(mut changes: Watch<Change<User, Vec<()>>>, log: LogFile) {
+async fn write_changes(
+    mut changes: Watch<Result<Change<User, Vec<()>>, nebula::shared::SharedError>>,
+    log: LogFile,
+) {
     let mut seen = BTreeMap::<String, BTreeSet<usize>>::new();
     while let Some(mut change) = changes.next().await {
         let mut counts = BTreeMap::new();
         // Batch the changes that are already pending, so that the log stays small.
         loop {
-            let (user, is_here) = match change {
+            let (user, is_here) = match change.expect("all nodes have one type") {
                 Change::Put(user, _) => (user, true),
                 Change::Gone(user) => (user, false),
             };

@@ -114,7 +114,7 @@ impl OpenReplica {
         let mut changes = self.rows.watch();
         while let Some(change) = changes.next().await {
             let now = self.provider.workload.now();
-            self.record(|replica| match change {
+            self.record(|replica| match change.unwrap() {
                 Change::Put(id, _) => _ = replica.contents.entry(id).or_insert(now),
                 Change::Gone(id) => _ = replica.contents.remove(&id),
             });
@@ -126,7 +126,8 @@ impl OpenReplica {
         while self.rows.synced().await.is_err() {
             sleep(ms(100)).await;
         }
-        let contents = BTreeSet::from_iter(self.rows.entries().into_iter().map(|(id, _)| id));
+        let contents =
+            BTreeSet::from_iter(self.rows.entries().unwrap().into_iter().map(|(id, _)| id));
         self.record(|replica| replica.synced = Some((self.provider.workload.now(), contents)));
     }
 

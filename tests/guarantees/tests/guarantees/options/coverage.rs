@@ -121,8 +121,8 @@ pub(super) const UNRELATED: &[(&str, &str)] = &[
     ),
     (
         "NodeBuilder::serve* NodeBuilder::roles NodeBuilder::generic_on_mismatch Service::name \
-         api::name api::version service::deny_dropped_fields service::transparent service::client \
-         service::types service::crate event::name event::version event::deny_dropped_fields \
+         api::name api::version service::transparent service::client \
+         service::types service::crate event::name event::version \
          event::crate",
         "the names, types and implementations of contracts",
     ),

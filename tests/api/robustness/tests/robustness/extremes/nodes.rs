@@ -161,7 +161,7 @@ pub(super) fn rows() -> Vec<Case> {
             with_file(w, &keys, &x.pick(0, i64::MAX).to_string()).await
         }),
         row(
-            "Mesh::answering Mesh::first_to_answer Mesh::refresh \
+            "Mesh::answering Mesh::first_to_answer Mesh::labels_changed_since Mesh::refresh \
              Mesh::limit_wait_for_lost_peers Mesh::shutdown Mesh::was_denied",
             [WORKS; 2],
             async |w, x| {
@@ -173,6 +173,8 @@ pub(super) fn rows() -> Vec<Case> {
                 let winner = mesh.first_to_answer(&[w.db.id()], x.time()).await;
                 assert_eq!(winner, x.pick(None, Some(w.db.id())));
                 assert!(!mesh.was_denied(macula::trust::access::Permission::Vote, x.time()));
+                let _label = mesh.label("model", "llama").unwrap();
+                mesh.labels_changed_since(x.pick(0, u64::MAX)).await;
                 mesh.limit_wait_for_lost_peers(x.time());
                 assert_eq!(mesh.waits_for_lost_peers(), x == Extreme::Max);
                 mesh.shutdown(x.time()).await;
