@@ -66,7 +66,7 @@ trait Stock {
 
 #[service(global, name = "Stock")]
 trait NewStock {
-    #[api]
+    #[api(version = 2)]
     async fn count(&self, item: String);
 }
 
