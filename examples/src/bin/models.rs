@@ -68,7 +68,7 @@ impl Worker {
     }
 }
 
-/// Sends 40 requests at once, and returns the names of the workers that have answered.
+/// Sends 40 concurrent requests, and returns the names of the workers that have answered.
 async fn burst(inference: &InferenceClient, model: &'static str) -> nebula::Result<String> {
     let mut requests = JoinSet::new();
     for _ in 0..40 {

@@ -53,9 +53,17 @@ impl<'b> Comparison<'b> {
 
         self.ancestors.push(sent);
         let found =
-            merges::find(sent, reencoded).or_else(|| self.compare_contents(sent, reencoded));
+            self.find_merge(sent, reencoded).or_else(|| self.compare_contents(sent, reencoded));
         self.ancestors.pop();
         found
+    }
+
+    fn find_merge(&mut self, sent: &'b [u8], reencoded: &'b [u8]) -> Option<Loss> {
+        let (map, entry) = merges::find(sent, reencoded)?;
+
+        // Inside a set, the two collections may belong to different elements.
+        let is_merged = self.edits.is_ignored(map, entry, &[])? && self.edits.is_read(map)?;
+        field_name(entry.0).filter(|_| is_merged).map(Loss::Merged)
     }
 
     fn compare_contents(&mut self, sent: &'b [u8], reencoded: &'b [u8]) -> Option<Loss> {
@@ -143,7 +151,13 @@ impl<'b> Comparison<'b> {
 
         let is_ignored =
             |entry: &&Entry<'b>| self.edits.is_ignored(sent, **entry, &[]) == Some(true);
-        field_name(unmatched.iter().find(is_ignored)?.0).map(Loss::OtherVariant)
+        let ignored = field_name(unmatched.iter().find(is_ignored)?.0)?;
+
+        // In a set, the element may be elsewhere, with a field that has `skip_deserializing`.
+        let keys = Vec::from_iter(entries(map_content(sent)?).map(|(key, _)| key));
+        let is_kept =
+            self.any_map_at_path(|other| keys.iter().all(|key| other.contains_key(key)))?;
+        (!is_kept).then_some(Loss::OtherVariant(ignored))
     }
 
     /// Pairs the entries that only one side has: as aliases, as keys of a map, or as a rename.
@@ -217,6 +231,18 @@ impl<'b> Comparison<'b> {
                 && field_name(value).is_some()
                 && self.edits.is_ignored(sent, (key, value), missing) != Some(true)
         });
+        self.any_map_at_path(|other| {
+            let shared = other.keys().filter(|key| fields.contains_key(*key)).count();
+            shared == fields.len().min(other.len())
+                && tags.iter().all(|(key, tag)| other.get(key) == Some(tag))
+        })
+    }
+
+    /// Whether the output has such a map at the current path, in any element of the lists on the way.
+    fn any_map_at_path(
+        &mut self,
+        is_wanted: impl Fn(&BTreeMap<&[u8], &[u8]>) -> bool,
+    ) -> Option<bool> {
         let mut pending = vec![(self.output, self.path.as_slice())];
         while let Some((value, path)) = pending.pop() {
             self.scan_budget = self.scan_budget.checked_sub(value.len())?;
@@ -228,14 +254,8 @@ impl<'b> Comparison<'b> {
                     let on_path = entries(map).filter(|(key, _)| keys.contains(key));
                     pending.extend(on_path.map(|(_, value)| (value, rest)));
                 }
-                ((CborToken::Map(_), _), None) => {
-                    let other = to_map(value)?;
-                    let shared = other.keys().filter(|key| fields.contains_key(*key)).count();
-                    if shared == fields.len().min(other.len())
-                        && tags.iter().all(|(key, tag)| other.get(key) == Some(tag))
-                    {
-                        return Some(true);
-                    }
+                ((CborToken::Map(_), map), None) if is_wanted(&entries(map).collect_map()) => {
+                    return Some(true);
                 }
                 _ => {}
             }

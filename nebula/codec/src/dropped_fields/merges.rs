@@ -2,12 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use super::{Loss, field_name, text};
+use super::text;
 use crate::cbor::{self, CborToken};
-use crate::read::split::{entries, items, split_head};
+use crate::read::split::{Entry, entries, items, split_head};
 
-/// Compares a collection with its second encoding.
-pub(super) fn find(sent: &[u8], reencoded: &[u8]) -> Option<Loss> {
+/// Compares a collection with its second encoding. If it has shrunk, returns a struct in one of its keys,
+/// and a field of that struct which was not kept.
+pub(super) fn find<'b>(sent: &'b [u8], reencoded: &'b [u8]) -> Option<(&'b [u8], Entry<'b>)> {
     let keys: Vec<_> = match (split_head(sent)?, split_head(reencoded)?.0) {
         ((CborToken::Array(Some(sent)), content), CborToken::Array(Some(kept))) if sent > kept => {
             items(content).collect()
@@ -26,14 +27,13 @@ pub(super) fn find(sent: &[u8], reencoded: &[u8]) -> Option<Loss> {
 
     // A type that skips whole elements, such as unknown variants, does so on purpose.
     keys.into_iter().all(|key| search.has_survived(key)).then_some(())?;
-    field_name(search.ignored?).map(Loss::Merged)
+    search.ignored
 }
 
 struct Search<'b> {
     /// All names and strings of the second encoding.
     kept: BTreeSet<&'b str>,
-    /// A field that a struct has ignored.
-    ignored: Option<&'b [u8]>,
+    ignored: Option<(&'b [u8], Entry<'b>)>,
 }
 
 impl<'b> Search<'b> {
@@ -45,7 +45,7 @@ impl<'b> Search<'b> {
             Some((CborToken::Map(_), map)) => {
                 let (unknown, known): (Vec<_>, Vec<_>) = entries(map)
                     .partition(|(key, _)| text(key).is_some_and(|name| !self.kept.contains(name)));
-                self.ignored = self.ignored.or(unknown.first().map(|(key, _)| *key));
+                self.ignored = self.ignored.or(unknown.first().map(|entry| (value, *entry)));
                 (unknown.is_empty() || !known.is_empty())
                     && known.into_iter().all(|(_, value)| self.has_survived(value))
             }
