@@ -41,7 +41,8 @@ impl Message<'_> {
         let mut closed = BTreeSet::new();
         for tree in samples.iter().filter_map(|sample| CborTree::parse(&mut &sample[..])) {
             tree.for_each_removed_entry(|path, reduced| {
-                if self.read(reduced).is_err_and(|error| error.is_other_type()) {
+                let is_variant = matches!(&*path, "/Ok" | "/Err");
+                if !is_variant && self.read(reduced).is_err_and(|error| error.is_other_type()) {
                     needs.insert(path);
                 }
             });
