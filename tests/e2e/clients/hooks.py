@@ -4,6 +4,7 @@ import json
 
 import schemathesis
 from schemathesis.core.failures import AcceptedNegativeData
+from schemathesis.openapi.checks import RejectedPositiveData
 
 LINES = "application/x-ndjson"
 
@@ -27,6 +28,10 @@ def filter_failure(context, failure, case, response):
     """The gateway also takes an array in place of an object, and no body in place of `[]`.
 
     The document leaves these forms out, so that generated clients have one type for each argument.
+    Nor does it forbid the unknown fields that a service rejects: replies share its schemas, and may gain fields.
     """
+    if isinstance(failure, RejectedPositiveData) and "unknown field `" in response.text:
+        return False
+
     is_other_form = not response.request.body or "(was object, became array)" in failure.message
     return not (isinstance(failure, AcceptedNegativeData) and is_other_form)
