@@ -170,7 +170,7 @@ pub fn encode<T: Serialize + 'static>(
 }
 
 /// Like [`encode`], for a program whose type may differ: CBOR has [annotations](crate::annotations).
-/// Equal values may then have different bytes, so a message is no key.
+/// Equal values may then have different bytes, so a message is not a valid key.
 #[inline]
 pub fn encode_message<T: Wire>(
     value: &T,

@@ -2,7 +2,7 @@
 //! of JSON. Such a string is parsed, but only where the schema does not accept it as a string.
 //!
 //! Everything else is left to the service, and numbers keep their digits. The work per call is
-//! bounded: what lies beyond [`MAX_STEPS`] or [`MAX_DEPTH`] is passed on unchanged.
+//! bounded: what lies beyond [`MAX_STEPS`] or [`MAX_DEPTH`] is forwarded unchanged.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]

@@ -1,6 +1,6 @@
 //! Carries the fields that a type does not know from a stored value over to its replacement.
 //!
-//! A struct keeps its unknown fields if it stays in its place: in a field, under a key of a map, or as
+//! A struct keeps its unknown fields if it stays where it is: in a field, under a key of a map, or as
 //! an unchanged element of a list. They end with the struct, and with its variant.
 
 use std::collections::{BTreeMap, VecDeque};
